@@ -54,7 +54,7 @@ def _list_variables(*, has_pools: bool) -> Iterator[Json]:
 
     yield {"name": "datasource", "label": "Data source", "type": "datasource", "query": "prometheus"}
     yield choose("cluster", "oah_build_info", "cluster")
-    yield choose("deployment", 'oah_build_info{cluster="$cluster"}', "oah_deployment")
+    yield choose("deployment", 'oah_build_info{cluster=~"$cluster|"}', "oah_deployment")
     if has_pools:
         every = {"multi": True, "includeAll": True, "allValue": ".*", "current": {"text": "All", "value": "$__all"}}
         yield choose("pool", f"oah_pool_slots{{{DEPLOYMENT}}}", "pool") | every

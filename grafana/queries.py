@@ -5,7 +5,8 @@ import re
 from oah.adapters.prometheus.metrics import TABLE
 
 SELECTOR = re.compile(r"\b((?:oah|process)_(?!deployment)\w+|up|ALERTS)\b(?:\{([^}]*)\})?")
-DEPLOYMENT = 'oah_deployment="$deployment", cluster="$cluster"'
+DEPLOYMENT = 'oah_deployment="$deployment", cluster=~"$cluster|"'
+"""A Prometheus adds an external label only to the series that it sends away, so its own series have no cluster."""
 HAS_LEADER = "group(oah_queued_runs)"
 """1 while a leader exports its measurements, and otherwise absent."""
 

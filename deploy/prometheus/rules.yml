@@ -32,14 +32,14 @@ groups:
         annotations:
           summary: "No controller is the leader"
           runbook_url: docs/how-to/runbooks.md#oahnoleader
-          dashboard_url: /d/oah-overview?viewPanel=25025&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=25025&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahDatabaseLoginRefused
         expr: sum by (cluster, namespace, oah_deployment) (increase(oah_sql_errors_total{kind="login_refused"}[30m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "PostgreSQL refuses new connections, so only the open ones work"
           runbook_url: docs/how-to/runbooks.md#oahdatabaseloginrefused
-          dashboard_url: /d/oah-stores?viewPanel=84151&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-stores?viewPanel=84151&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahTargetDown
         expr: |
           up{oah_deployment!=""} == 0
@@ -50,7 +50,7 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ or $labels.pod $labels.instance }}"
           runbook_url: docs/how-to/runbooks.md#oahtargetdown
-          dashboard_url: /d/oah-stores?viewPanel=54343&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-stores?viewPanel=54343&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # Only /v1 routes count, so health checks and scrapes do not.
       - alert: OahHttpErrors
         expr: |
@@ -61,7 +61,7 @@ groups:
         annotations:
           summary: "More than 5% of API requests fail with a server error"
           runbook_url: docs/how-to/runbooks.md#oahhttperrors
-          dashboard_url: /d/oah-stores?viewPanel=63813&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-stores?viewPanel=63813&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahTwoLeaders
         expr: sum by (cluster, namespace, oah_deployment) (oah_leader) > 1
         for: 2m
@@ -69,7 +69,7 @@ groups:
         annotations:
           summary: "More than one controller claims to be the leader"
           runbook_url: docs/how-to/runbooks.md#oahtwoleaders
-          dashboard_url: /d/oah-overview?viewPanel=25025&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=25025&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # Delayed and paused runs do not count, so an idle pool can scale to zero.
       - alert: OahNoWorkers
         expr: |
@@ -81,7 +81,7 @@ groups:
         annotations:
           summary: "Runs are ready but no worker is alive"
           runbook_url: docs/how-to/runbooks.md#oahnoworkers
-          dashboard_url: /d/oah-overview?viewPanel=26460&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=26460&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahRunsWithoutHeartbeat
         expr: max by (cluster, namespace, oah_deployment) (last_over_time(oah_running_runs_without_heartbeat[90s])) > 0
         for: 5m
@@ -89,7 +89,7 @@ groups:
         annotations:
           summary: "Runs of a lost worker are not being recovered"
           runbook_url: docs/how-to/runbooks.md#oahrunswithoutheartbeat
-          dashboard_url: /d/oah-queues?viewPanel=34043&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-queues?viewPanel=34043&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # A lane whose sessions are all capped or paused needs no worker.
       - alert: OahLaneWithoutWorker
         expr: |
@@ -103,7 +103,7 @@ groups:
         annotations:
           summary: "No worker of pool {{ $labels.pool }} serves lane {{ $labels.lane }}"
           runbook_url: docs/how-to/runbooks.md#oahlanewithoutworker
-          dashboard_url: /d/oah-queues?viewPanel=6377&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-queues?viewPanel=6377&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahCancelUnheeded
         expr: max by (cluster, namespace, oah_deployment) (last_over_time(oah_cancels_unheeded[90s])) > 0
         for: 2m
@@ -111,14 +111,14 @@ groups:
         annotations:
           summary: "Cancelled runs are still active"
           runbook_url: docs/how-to/runbooks.md#oahcancelunheeded
-          dashboard_url: /d/oah-queues?viewPanel=6377&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-queues?viewPanel=6377&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahUnkillable
         expr: max by (cluster, namespace, oah_deployment) (last_over_time(oah_unkillable_sessions[90s])) > 0
         labels: {severity: critical}
         annotations:
           summary: "An agent process survived SIGKILL"
           runbook_url: docs/how-to/runbooks.md#oahunkillable
-          dashboard_url: /d/oah-queues?viewPanel=6377&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-queues?viewPanel=6377&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahSessionsWithoutPlace
         expr: max by (cluster, namespace, oah_deployment) (last_over_time(oah_sessions_without_place[90s])) > 0
         for: 2m
@@ -126,7 +126,7 @@ groups:
         annotations:
           summary: "Sessions with queued runs are missing from Redis"
           runbook_url: docs/how-to/runbooks.md#oahsessionswithoutplace
-          dashboard_url: /d/oah-queues?viewPanel=6377&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-queues?viewPanel=6377&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahStaleReady
         expr: max by (cluster, namespace, oah_deployment) (last_over_time(oah_stale_ready_sessions[90s])) > 0
         for: 10m
@@ -134,7 +134,7 @@ groups:
         annotations:
           summary: "The ready queue holds sessions with no run to start"
           runbook_url: docs/how-to/runbooks.md#oahstaleready
-          dashboard_url: /d/oah-queues?viewPanel=6377&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-queues?viewPanel=6377&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahWebhooksWaiting
         expr: |
           max by (cluster, namespace, oah_deployment) (last_over_time(oah_webhook_oldest_pending_age_seconds[90s])) > 3600
@@ -144,7 +144,7 @@ groups:
         annotations:
           summary: "Webhook deliveries are failing"
           runbook_url: docs/how-to/runbooks.md#oahwebhookswaiting
-          dashboard_url: /d/oah-stores?viewPanel=46934&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-stores?viewPanel=46934&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahMessagesOverdue
         expr: max by (cluster, namespace, oah_deployment) (last_over_time(oah_messages_overdue[90s])) > 0
         for: 5m
@@ -152,7 +152,7 @@ groups:
         annotations:
           summary: "Messages are not reaching agents that are ready for them"
           runbook_url: docs/how-to/runbooks.md#oahmessagesoverdue
-          dashboard_url: /d/oah-mail?viewPanel=53702&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-mail?viewPanel=53702&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # The second condition serves releases before 0.8.0, which list no problems.
       - alert: OahQuarantine
         expr: |
@@ -163,14 +163,14 @@ groups:
         annotations:
           summary: "Runs{{ with $labels.workspace }} of workspace {{ . }}{{ end }} were quarantined after losing their worker"
           runbook_url: docs/how-to/runbooks.md#oahquarantine
-          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahDeadLettersEvicted
         expr: sum by (cluster, namespace, oah_deployment, kind) (increase(oah_dead_letters_total{what="evicted"}[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: "Unresolved {{ $labels.kind }} dead letters were evicted"
           runbook_url: docs/how-to/runbooks.md#oahdeadlettersevicted
-          dashboard_url: /d/oah-queues?viewPanel=67311&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-queues?viewPanel=67311&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahWitnessOld
         expr: |
           (max by (cluster, namespace, oah_deployment, instance, witness) (oah_witness_age_seconds) > 30)
@@ -180,7 +180,7 @@ groups:
         annotations:
           summary: "Worker {{ $labels.worker }} cannot {{ $labels.witness }} its sessions"
           runbook_url: docs/how-to/runbooks.md#oahwitnessold
-          dashboard_url: /d/oah-workers?viewPanel=3427&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-workers?viewPanel=3427&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahAgentsFenced
         expr: |
           (sum by (cluster, namespace, oah_deployment, instance) (increase(oah_agents_killed_total{reason="deadman"}[5m])) > 0)
@@ -189,7 +189,7 @@ groups:
         annotations:
           summary: "Worker {{ $labels.worker }} killed agents whose leases expired"
           runbook_url: docs/how-to/runbooks.md#oahagentsfenced
-          dashboard_url: /d/oah-workers?viewPanel=39701&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-workers?viewPanel=39701&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahRepairs
         expr: sum by (cluster, namespace, oah_deployment, repair) (increase(oah_reconcile_repairs_total[30m])) > 10
         for: 30m
@@ -197,7 +197,7 @@ groups:
         annotations:
           summary: "Reconciliation keeps making {{ $labels.repair }} repairs"
           runbook_url: docs/how-to/runbooks.md#oahrepairs
-          dashboard_url: /d/oah-queues?viewPanel=24135&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-queues?viewPanel=24135&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahPressure
         expr: |
           (max by (cluster, namespace, oah_deployment, instance, resource) (oah_worker_pressure) > 0)
@@ -207,7 +207,7 @@ groups:
         annotations:
           summary: "Worker {{ $labels.worker }} is under {{ $labels.resource }} pressure"
           runbook_url: docs/how-to/runbooks.md#oahpressure
-          dashboard_url: /d/oah-workers?viewPanel=7320&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-workers?viewPanel=7320&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahWorkerCheckFailed
         expr: |
           (max by (cluster, namespace, oah_deployment, instance, check) (oah_worker_check_failed) > 0)
@@ -217,7 +217,7 @@ groups:
         annotations:
           summary: "Worker {{ $labels.worker }} accepts no runs because its {{ $labels.check }} check fails"
           runbook_url: docs/how-to/runbooks.md#oahworkercheckfailed
-          dashboard_url: /d/oah-workers?viewPanel=7320&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-workers?viewPanel=7320&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahWorkerUnisolated
         expr: |
           (max by (cluster, namespace, oah_deployment, instance) (oah_worker_unisolated) > 0)
@@ -227,7 +227,7 @@ groups:
         annotations:
           summary: "Worker {{ $labels.worker }} does not isolate its sessions from each other"
           runbook_url: docs/how-to/runbooks.md#oahworkerunisolated
-          dashboard_url: /d/oah-workers?viewPanel=21713&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-workers?viewPanel=21713&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahPodHoldsUnsavedFiles
         expr: |
           (max by (cluster, namespace, oah_deployment, instance) (oah_worker_holds_unsaved) > 0)
@@ -237,7 +237,7 @@ groups:
         annotations:
           summary: "Single-use worker {{ $labels.worker }} has the only copy of its session's files"
           runbook_url: docs/how-to/runbooks.md#oahpodholdsunsavedfiles
-          dashboard_url: /d/oah-agents?viewPanel=63295&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-agents?viewPanel=63295&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahSessionsNotArchived
         expr: |
           (sum by (cluster, namespace, oah_deployment, instance) (increase(oah_session_archive_failures_total[1h])) > 0)
@@ -248,7 +248,7 @@ groups:
         annotations:
           summary: "Worker {{ $labels.worker }} holds the only copy of a session's files"
           runbook_url: docs/how-to/runbooks.md#oahsessionsnotarchived
-          dashboard_url: /d/oah-agents?viewPanel=63295&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-agents?viewPanel=63295&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahWorkUnsaved
         expr: |
           max by (cluster, namespace, oah_deployment) (last_over_time(oah_unsaved_sessions[90s])) > 0
@@ -258,7 +258,7 @@ groups:
         annotations:
           summary: "{{ $value }} session(s) have work that no snapshot or checkpoint holds"
           runbook_url: docs/how-to/runbooks.md#oahworkunsaved
-          dashboard_url: /d/oah-agents?viewPanel=51031&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-agents?viewPanel=51031&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahBaseDamaged
         expr: |
           max by (cluster, namespace, oah_deployment) (last_over_time(oah_sessions_on_damaged_bases[90s])) > 0
@@ -267,7 +267,7 @@ groups:
         annotations:
           summary: "Sessions depend on a shared base that has a missing or changed blob"
           runbook_url: docs/how-to/runbooks.md#oahbasedamaged
-          dashboard_url: /d/oah-agents?viewPanel=63295&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-agents?viewPanel=63295&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # A worker counts a loss when the run starts. The total from SQL follows at its end, even without that worker.
       - alert: OahFilesLost
         expr: |
@@ -279,7 +279,7 @@ groups:
         annotations:
           summary: "A run has continued without files that its session had before"
           runbook_url: docs/how-to/runbooks.md#oahfileslost
-          dashboard_url: /d/oah-agents?viewPanel=25320&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-agents?viewPanel=25320&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahOutcomesUnsettled
         expr: |
           (max by (cluster, namespace, oah_deployment, instance) (oah_outcomes_unsettled) > 0)
@@ -289,14 +289,14 @@ groups:
         annotations:
           summary: "Worker {{ $labels.worker }} cannot record run results"
           runbook_url: docs/how-to/runbooks.md#oahoutcomesunsettled
-          dashboard_url: /d/oah-workers?viewPanel=21713&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-workers?viewPanel=21713&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahRolloutFailed
         expr: sum by (cluster, namespace, oah_deployment) (increase(oah_rollouts_total{state="failed"}[1h])) > 0
         labels: {severity: warning}
         annotations:
           summary: "A rolling restart failed"
           runbook_url: docs/how-to/runbooks.md#oahrolloutfailed
-          dashboard_url: /d/oah-fleet?viewPanel=82445&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-fleet?viewPanel=82445&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahRolloutStuck
         expr: max by (cluster, namespace, oah_deployment) (last_over_time(oah_rollouts_open[90s])) > 0
         for: 6h
@@ -304,7 +304,7 @@ groups:
         annotations:
           summary: "A rolling restart has lasted over six hours"
           runbook_url: docs/how-to/runbooks.md#oahrolloutstuck
-          dashboard_url: /d/oah-fleet?viewPanel=87907&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-fleet?viewPanel=87907&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahScalingFails
         expr: sum by (cluster, namespace, oah_deployment, pool, target) (increase(oah_scale_target_failures_total[10m])) > 3
         for: 10m
@@ -312,7 +312,7 @@ groups:
         annotations:
           summary: "Pool {{ $labels.pool }} cannot be scaled through {{ $labels.target }}"
           runbook_url: docs/how-to/runbooks.md#oahscalingfails
-          dashboard_url: /d/oah-fleet?viewPanel=82445&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-fleet?viewPanel=82445&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahPodsCannotStart
         expr: max by (cluster, namespace, oah_deployment, pool) (last_over_time(oah_pods_cannot_start[90s])) > 0
         for: 5m
@@ -320,14 +320,14 @@ groups:
         annotations:
           summary: "New pods of pool {{ $labels.pool }} cannot start; oah doctor quotes the reason"
           runbook_url: docs/how-to/runbooks.md#oahpodscannotstart
-          dashboard_url: /d/oah-fleet?viewPanel=82445&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-fleet?viewPanel=82445&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahPodsExceedLimits
         expr: sum by (cluster, namespace, oah_deployment, pool, cause) (increase(oah_dead_pods_total{cause!="other"}[1h])) > 0
         labels: {severity: warning}
         annotations:
           summary: "Kubernetes ended a pod of pool {{ $labels.pool }} for its {{ $labels.cause }}"
           runbook_url: docs/how-to/runbooks.md#oahpodsexceedlimits
-          dashboard_url: /d/oah-fleet?viewPanel=82445&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-fleet?viewPanel=82445&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahDrainsForHours
         expr: max by (cluster, namespace, oah_deployment, pool) (last_over_time(oah_scale_units{what="going"}[90s])) > 0
         for: 6h
@@ -335,7 +335,7 @@ groups:
         annotations:
           summary: "Pool {{ $labels.pool }} has been scaling down for over six hours"
           runbook_url: docs/how-to/runbooks.md#oahdrainsforhours
-          dashboard_url: /d/oah-fleet?viewPanel=51216&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-fleet?viewPanel=51216&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahBusDeadLetters
         expr: max by (cluster, namespace, oah_deployment) (oah_bus_dlq_messages) > 0
         for: 1m
@@ -343,7 +343,7 @@ groups:
         annotations:
           summary: "Bus messages could not be published"
           runbook_url: docs/how-to/runbooks.md#oahbusdeadletters
-          dashboard_url: /d/oah-bus?viewPanel=54574&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-bus?viewPanel=54574&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahBusUndelivered
         expr: max by (cluster, namespace, oah_deployment) (oah_bus_oldest_undelivered_seconds) > 3600
         for: 5m
@@ -351,7 +351,7 @@ groups:
         annotations:
           summary: "Bus messages have been unread for over an hour"
           runbook_url: docs/how-to/runbooks.md#oahbusundelivered
-          dashboard_url: /d/oah-bus?viewPanel=10595&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-bus?viewPanel=10595&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahBusRejections
         expr: sum by (cluster, namespace, oah_deployment) (increase(oah_bus_received_total{state="rejected"}[15m])) > 10
         for: 5m
@@ -359,7 +359,7 @@ groups:
         annotations:
           summary: "The relay is rejecting bus messages"
           runbook_url: docs/how-to/runbooks.md#oahbusrejections
-          dashboard_url: /d/oah-bus?viewPanel=662&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-bus?viewPanel=662&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahBusRelayFailing
         expr: sum by (cluster, namespace, oah_deployment, loop) (rate(oah_loop_failures_total{loop=~"bus_read|bus_work"}[2m])) > 0
         for: 5m
@@ -367,7 +367,7 @@ groups:
         annotations:
           summary: "The relay cannot reach the bus broker or the database"
           runbook_url: docs/how-to/runbooks.md#oahbusrelayfailing
-          dashboard_url: /d/oah-stores?viewPanel=19462&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-stores?viewPanel=19462&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahStoreErrors
         expr: |
           sum by (cluster, namespace, oah_deployment, kind) (rate(oah_redis_errors_total{kind=~"timeout|connection"}[5m])) > 0.1
@@ -378,7 +378,7 @@ groups:
         annotations:
           summary: "Calls to Redis or SQL are failing ({{ $labels.kind }})"
           runbook_url: docs/how-to/runbooks.md#oahstoreerrors
-          dashboard_url: /d/oah-stores?viewPanel=84151&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-stores?viewPanel=84151&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahTraceExportFailing
         expr: sum by (cluster, namespace, oah_deployment) (rate(oah_loop_failures_total{loop="traces"}[2m])) > 0
         for: 10m
@@ -386,7 +386,7 @@ groups:
         annotations:
           summary: "Traces cannot be exported"
           runbook_url: docs/how-to/runbooks.md#oahtraceexportfailing
-          dashboard_url: /d/oah-stores?viewPanel=19462&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-stores?viewPanel=19462&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # Failures of tracing and scaling have their own alerts.
       - alert: OahDutyBehind
         expr: |
@@ -397,7 +397,7 @@ groups:
         annotations:
           summary: "The leader's thread {{ $labels.loop }} has a duty that hangs or keeps failing"
           runbook_url: docs/how-to/runbooks.md#oahdutybehind
-          dashboard_url: /d/oah-stores?viewPanel=41915&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-stores?viewPanel=41915&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahRetentionBehind
         expr: max by (cluster, namespace, oah_deployment, what) (last_over_time(oah_retention_overdue_seconds[90s])) > 21600
         for: 1h
@@ -405,7 +405,7 @@ groups:
         annotations:
           summary: "Retention is more than six hours behind for {{ $labels.what }}"
           runbook_url: docs/how-to/runbooks.md#oahretentionbehind
-          dashboard_url: /d/oah-stores?viewPanel=41915&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-stores?viewPanel=41915&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # The second condition serves releases before 0.8.0, which list no problems.
       - alert: OahRunsFailing
         expr: |
@@ -417,7 +417,7 @@ groups:
         annotations:
           summary: "Many runs in pool {{ $labels.pool }} are failing"
           runbook_url: docs/how-to/runbooks.md#oahrunsfailing
-          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # The second condition covers failures that are too few to open a circuit breaker.
       - alert: OahProviderRefuses
         expr: |
@@ -429,7 +429,7 @@ groups:
         annotations:
           summary: "A model provider refuses {{ with $labels.culprit }}the key {{ . }} of workspace {{ $labels.workspace }}{{ else }}a key{{ end }} ({{ $labels.code }})"
           runbook_url: docs/how-to/runbooks.md#oahproviderrefuses
-          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahProviderUnavailable
         expr: |
           oah:problems{kind="provider_outage"}
@@ -441,7 +441,7 @@ groups:
         annotations:
           summary: "{{ with $labels.culprit }}The model provider of profile {{ . }} is unavailable{{ else }}More than 25% of the requests to {{ $labels.origin }} fail{{ end }}"
           runbook_url: docs/how-to/runbooks.md#oahproviderunavailable
-          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahProviderFailsRuns
         expr: |
           max by (cluster, namespace, oah_deployment, pool) (last_over_time(oah_recent_failed_runs{code="provider_unavailable"}[90s])) > 0
@@ -451,7 +451,7 @@ groups:
         annotations:
           summary: "Runs in pool {{ $labels.pool }} have failed because their model provider was unavailable"
           runbook_url: docs/how-to/runbooks.md#oahproviderfailsruns
-          dashboard_url: /d/oah-overview?viewPanel=27537&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=27537&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahProviderRateLimited
         expr: max by (cluster, namespace, oah_deployment) (avg_over_time(oah_long_waiting_runs{reason="provider_rate_limit"}[5m])) > 0.5
         for: 10m
@@ -459,7 +459,7 @@ groups:
         annotations:
           summary: "Runs keep waiting for a model provider's rate limit"
           runbook_url: docs/how-to/runbooks.md#oahproviderratelimited
-          dashboard_url: /d/oah-queues?viewPanel=6775&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-queues?viewPanel=6775&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahWatchFailing
         expr: max by (cluster, namespace, oah_deployment) (last_over_time(oah_watched_repositories{state="failing"}[90s])) > 0
         for: 10m
@@ -467,7 +467,7 @@ groups:
         annotations:
           summary: "A watched repository cannot be polled"
           runbook_url: docs/how-to/runbooks.md#oahwatchfailing
-          dashboard_url: /d/oah-agents?viewPanel=21001&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-agents?viewPanel=21001&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahConnectionsScarce
         expr: |
           max by (cluster, namespace, oah_deployment) (last_over_time(oah_sql_connections{kind="used"}[90s]))
@@ -477,7 +477,7 @@ groups:
         annotations:
           summary: "More than 90% of PostgreSQL's connections are in use"
           runbook_url: docs/how-to/runbooks.md#oahconnectionsscarce
-          dashboard_url: /d/oah-stores?viewPanel=58567&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-stores?viewPanel=58567&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahWorkerBroken
         expr: oah:problems{kind="broken_worker"}
         for: 1m
@@ -485,7 +485,7 @@ groups:
         annotations:
           summary: "Worker {{ $labels.culprit }} cannot run an agent ({{ $labels.cause }})"
           runbook_url: docs/how-to/runbooks.md#oahworkerbroken
-          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahRepositoryRefuses
         expr: oah:problems{kind="repository_credential"}
         for: 1m
@@ -493,7 +493,7 @@ groups:
         annotations:
           summary: "A git server refuses {{ $labels.culprit }} of workspace {{ $labels.workspace }}"
           runbook_url: docs/how-to/runbooks.md#oahrepositoryrefuses
-          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahRepositoryUnavailable
         expr: oah:problems{kind="repository_outage"}
         for: 5m
@@ -501,7 +501,7 @@ groups:
         annotations:
           summary: "The git server of {{ $labels.culprit }} fails the runs of workspace {{ $labels.workspace }} ({{ $labels.cause }})"
           runbook_url: docs/how-to/runbooks.md#oahrepositoryunavailable
-          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahRunsSilent
         expr: oah:problems{kind="silent_runs"}
         for: 1m
@@ -509,7 +509,7 @@ groups:
         annotations:
           summary: "Active runs of profile {{ $labels.culprit }} make no progress"
           runbook_url: docs/how-to/runbooks.md#oahrunssilent
-          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahWorkspaceFlood
         expr: oah:problems{kind="flood"}
         for: 5m
@@ -517,7 +517,7 @@ groups:
         annotations:
           summary: "Workspace {{ $labels.culprit }} has most of the backlog"
           runbook_url: docs/how-to/runbooks.md#oahworkspaceflood
-          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahWakeChain
         expr: oah:problems{kind="wake_chain"}
         for: 1m
@@ -525,7 +525,7 @@ groups:
         annotations:
           summary: "Session {{ $labels.culprit }} is in a chain of agents that keep waking each other"
           runbook_url: docs/how-to/runbooks.md#oahwakechain
-          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # The wait for a slot, unless its cause is a flood, mostly silent runs, or workers that all take no runs.
       - record: oah:unexplained_wait_seconds
         expr: |
@@ -544,7 +544,7 @@ groups:
         annotations:
           summary: "Pool {{ $labels.pool }} is full and sessions have waited over five minutes"
           runbook_url: docs/how-to/runbooks.md#oahpoolfull
-          dashboard_url: /d/oah-overview?viewPanel=11804&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=11804&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahReadyTooOld
         expr: |
           oah:unexplained_wait_seconds > 60
@@ -554,7 +554,7 @@ groups:
         annotations:
           summary: "A session of pool {{ $labels.pool }} has waited more than a minute for a slot"
           runbook_url: docs/how-to/runbooks.md#oahreadytooold
-          dashboard_url: /d/oah-overview?viewPanel=11804&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=11804&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # A pool that has scaled to zero and has no runs is on time.
       - record: oah:late_starts
         expr: |
@@ -587,7 +587,7 @@ groups:
         annotations:
           summary: "Runs in pool {{ $labels.pool }} start late too often for the 99% objective"
           runbook_url: docs/how-to/runbooks.md#oahstartbudgetburn
-          dashboard_url: /d/oah-overview?viewPanel=11804&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=11804&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahFailureBudgetBurn
         expr: |
           (sum_over_time(oah:platform_failures:rate5m[1h]) / sum_over_time(oah:finished_runs:rate5m[1h]) > 14.4 * 0.01
@@ -602,4 +602,4 @@ groups:
         annotations:
           summary: "The platform fails runs in pool {{ $labels.pool }} too often for the 99% objective"
           runbook_url: docs/how-to/runbooks.md#oahfailurebudgetburn
-          dashboard_url: /d/oah-overview?viewPanel=7206&var-cluster={{ $labels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+          dashboard_url: /d/oah-overview?viewPanel=7206&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}

@@ -8,7 +8,9 @@ _COMPLETED = growth('oah_finished_runs_total{outcome="completed"}')
 _FAILED = growth('oah_finished_runs_total{outcome=~"task_failed|platform_failed"}')
 _PLATFORM_FAILED = growth('oah_finished_runs_total{outcome="platform_failed"}')
 _FINISHED = growth('oah_finished_runs_total{outcome!="cancelled"}')
-_LONGEST_WAIT = leader_count("max(oah_pool_oldest_wait_seconds)")
+_LONGEST_WAIT = leader_count(
+    'max(oah_pool_oldest_wait_seconds or label_replace(oah_held_wait_seconds, "pool", "(held)", "", ""))'
+)
 _OBJECTIVE = {0: "red", 0.99: "green"}
 
 _PROBLEMS = current(
@@ -23,7 +25,7 @@ _PROBLEM_TEXTS = {
     "repository_outage": "A git server is unavailable",
     "silent_runs": "Active runs make no progress",
     "failing_pool": "A pool's runs keep failing",
-    "quarantine": "Runs lost workers and are quarantined",
+    "quarantine": "Runs are in quarantine",
     "flood": "One workspace floods the queue",
     "no_workers": "Runs have no worker",
     "worker_pressure": "A worker is short of a resource",
@@ -57,10 +59,22 @@ DASHBOARD = dashboard(
         stat("Queued runs", "Queued runs of all pools, even if delayed or paused.", current("max(oah_queued_runs)")),
         stat(
             "Longest wait",
-            "The longest current wait for a free slot. Capped, paused and held runs do not count.",
+            "The longest current wait for a free slot or a circuit breaker. Capped and paused runs do not count.",
             _LONGEST_WAIT,
             unit="s",
             colors={0: "green", 60: "orange", 300: "red"},
+        ),
+        stat(
+            "Held runs",
+            "Queued runs that circuit breakers hold, because they would fail.",
+            leader_count("max(oah_held_runs)"),
+            colors={0: "green", 1: "orange"},
+        ),
+        stat(
+            "Hold ends in",
+            "The time until the first held run starts anyway, or 0. `oah pause` keeps the runs queued for longer.",
+            leader_count("max(oah_hold_remaining_seconds)"),
+            unit="s",
         ),
         stat(
             "Free slots",
@@ -119,7 +133,10 @@ DASHBOARD = dashboard(
             lines(
                 "Longest wait by pool",
                 "The wait for a free slot. If it keeps rising, the pool is too small or its slots are stuck.",
-                {"{{pool}}": "max by (pool) (oah_pool_oldest_wait_seconds)"},
+                {
+                    "{{pool}}": "max by (pool) (oah_pool_oldest_wait_seconds)",
+                    "held by a breaker": "max(oah_held_wait_seconds)",
+                },
                 unit="s",
             ),
         ),
@@ -156,7 +173,8 @@ DASHBOARD = dashboard(
         ),
         stat(
             "Objective: start in time",
-            "The share of the time range in which no run had waited over a minute for a slot. The objective is 99%.",
+            "The share of the time range in which no run had waited over a minute for a slot or a circuit "
+            "breaker. The objective is 99%.",
             current(f"avg_over_time((({_LONGEST_WAIT}) <= bool 60)[$__range:])"),
             unit="percentunit",
             colors=_OBJECTIVE,

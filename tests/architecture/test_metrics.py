@@ -110,7 +110,7 @@ def test_dashboards_query_existing_metrics(path: Path) -> None:
     assert found
     for expression in found:
         _check(name(path), expression)
-        assert expression.count('{oah_deployment="$deployment", cluster="$cluster"') == len(
+        assert expression.count('{oah_deployment="$deployment", cluster=~"$cluster|"') == len(
             re.findall(r"(?<!{)\b(oah_|process_|up\b|ALERTS)", expression)
         )
     assert "deployment" in {variable["name"] for variable in dashboard["templating"]["list"]}

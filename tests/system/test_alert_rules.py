@@ -209,6 +209,18 @@ def test_alerts_name_the_worker_and_keep_clusters_apart(tmp_path: Path) -> None:
     assert_values(tmp_path, series, [(f"count(ALERTS{{{each}}})", "5m", 1) for each in alerts], rules=[str(RULES)])
 
 
+def test_links_take_the_cluster_from_the_external_labels(tmp_path: Path) -> None:
+    [group] = yaml.safe_load(RULES.read_text())["groups"]
+    [annotations] = (rule["annotations"] for rule in group["rules"] if rule.get("alert") == "OahNoLeader")
+    link = annotations["dashboard_url"].partition("&")[0] + "&var-cluster=eu1&var-deployment="
+    alert = {"exp_labels": {"severity": "critical"}, "exp_annotations": annotations | {"dashboard_url": link}}
+    check = {"eval_time": "5m", "alertname": "OahNoLeader", "exp_alerts": [alert]}
+    test = {"external_labels": {"cluster": "eu1"}, "input_series": [], "alert_rule_test": [check]}
+    path = tmp_path / "test.yml"
+    path.write_text(yaml.safe_dump({"rule_files": [str(RULES)], "tests": [test]}))
+    assert "SUCCESS" in promtool("test", "rules", path)
+
+
 def test_alerts_work_without_the_deployment_label(tmp_path: Path) -> None:
     series = HEALTHY | FAULTS["OahNoWorkers"] | {'up{job="unrelated"}': 0}
     assert_alerts(tmp_path, {"": series}, {"": "OahNoWorkers"})

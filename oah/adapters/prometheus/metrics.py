@@ -636,6 +636,9 @@ _AGENT_WORK = (
         workspace=None,
         pool=None,
     ),
+    gauge("oah_held_runs", "Runs that circuit breakers hold (leader)"),
+    gauge("oah_held_wait_seconds", "Longest wait of a run that a circuit breaker holds (leader)"),
+    gauge("oah_hold_remaining_seconds", "Time until the first hold of a circuit breaker ends, or 0 (leader)"),
     gauge("oah_unsaved_sessions", "Open sessions whose last snapshot or checkpoint has failed (leader)"),
     gauge("oah_checkpoint_age_seconds", "Longest time for which a running turn on this worker has had no checkpoint"),
     histogram(

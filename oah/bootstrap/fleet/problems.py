@@ -13,7 +13,7 @@ from oah.services.monitoring.problems import ProblemGauges, list_problems
 def declare_problem_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
     """Declare the duty that measures the deployment's problems."""
     read = partial(list_problems, resources.store, resources.broker, None, lease=rules.lease)
-    gauges = ProblemGauges(resources.telemetry, read)
+    gauges = ProblemGauges(resources.telemetry, resources.clock, read)
     return [
         Duty("measure_problems", lambda _: gauges(), every=rules.measure_every, thread=GAUGES, on_loss=gauges.clear)
     ]

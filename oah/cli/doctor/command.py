@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import asdict
+from functools import cache
 from typing import TYPE_CHECKING, TypedDict, cast
 
 import click
@@ -38,17 +39,18 @@ from oah.cli.doctor.findings import (
 )
 from oah.cli.doctor.kubernetes import check_cluster, check_election
 from oah.cli.doctor.probe import probe_deployment
-from oah.cli.doctor.problems import check_problems
+from oah.cli.doctor.problems import FIRST_JUDGING_RELEASE, check_problems, confirm_no_stalls, omit_explained
 from oah.cli.doctor.protection import check_protection
 from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero, omit_removed_pools
 from oah.cli.doctor.secrets import examine_secrets, examine_stored_secrets
 from oah.cli.doctor.servers import check_database_server, check_redis_server
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.doctor.watches import examine_watches
-from oah.cli.doctor.work_health import check_connections, check_work_health
+from oah.cli.doctor.work_health import check_connections, check_failing_pools, check_work_health
 from oah.cli.errors import Exit
 from oah.cli.needs import Need, needs
 from oah.cli.output import STATUS_COLOURS, emit_json, json_option
+from oah.core.dialogue.config.versions import is_older
 from oah.core.model.fleet.worker import describe_pressure
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.errors import InvalidRequest, NotFound, OahError, Unauthorized
@@ -80,9 +82,10 @@ def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, probe
     findings += examine_stores(settings) + examine_cluster(settings) if direct else examine_api(connection)
     if probe:
         findings += run_check("probe", lambda: probe_deployment(connection))
+    findings = omit_explained(findings)
     worst = Level.ERROR if any(finding.level is Level.ERROR for finding in findings) else Level.OK
     if as_json:
-        emit_json({"ok": worst is Level.OK, "findings": [finding.document() for finding in findings]})
+        emit_json({"ok": worst is Level.OK, "findings": [each for finding in findings for each in finding.documents()]})
     else:
         for finding in findings:
             _print_finding(finding)
@@ -112,8 +115,10 @@ def examine_api(connection: Connection) -> list[Finding]:
     """Run the checks that use the API."""
     client = connection.client
 
+    is_judging = cache(lambda: not is_older(client.health().get("version", "0"), FIRST_JUDGING_RELEASE))
+
     def alive() -> Iterator[Finding]:
-        client.health()
+        is_judging()  # This asks for the API's health.
         yield ok("api", mask_url(connection.url))
 
     def ready() -> Iterator[Finding]:
@@ -122,18 +127,18 @@ def examine_api(connection: Connection) -> list[Finding]:
 
     def fleet() -> Iterator[Finding]:
         workers = client.workers()
-        is_idle = not workers and (connection.is_private or is_scaled_to_zero(_read_scaling(client)[1]))
-        yield from [ok("workers", "scaled to zero until a run arrives")] if is_idle else check_workers(workers)
+        is_limited = any(each.check == "key" for each in key)  # Such a key gets no problem that names a worker.
+        yield from _examine_capacity(connection, workers, is_judged=is_judging() and not is_limited)
         yield from check_protection(workers)
         yield from check_unsaved_pods(workers)
         yield from check_cordons(client.cordons())
         yield from check_leader(client.controller())
 
     def queue() -> Iterator[Finding]:
-        yield from check_queue(client.queue())
+        yield from check_queue(client.queue(), is_judged=is_judging())
 
     def stuck() -> Iterator[Finding]:
-        yield from _examine_diagnosis(client)
+        yield from _examine_diagnosis(client, is_judged=is_judging())
         with suppress(NotFound):  # Release 0.1.0 has no bus.
             yield from check_bus_status(client.bus_status())
 
@@ -183,12 +188,28 @@ def _examine_key(client: Client) -> list[Finding]:
     return [warn("key", message, "use a key with the admin scope")]
 
 
-def _examine_diagnosis(client: Client) -> Iterator[Finding]:
+def _examine_capacity(
+    connection: Connection, workers: Sequence[documents.Worker], *, is_judged: bool
+) -> Iterator[Finding]:
+    """Check that the fleet can take runs. A paused fleet need not, unless the server reports runs that wait for it."""
+    client = connection.client
+    if not workers and (connection.is_private or is_scaled_to_zero(_read_scaling(client)[1])):
+        yield ok("workers", "scaled to zero until a run arrives")
+        return
+    is_paused = is_judged and not _list_accepting(workers) and bool(client.pauses())
+    yield from check_workers(workers, needed=not is_paused, is_judged=is_judged)
+
+
+def _examine_diagnosis(client: Client, *, is_judged: bool) -> Iterator[Finding]:
     diagnosis = client.diagnosis()
-    yield from check_diagnosis(diagnosis)
-    with suppress(NotFound):  # Releases before 0.8.0 have no such list.
-        yield from check_problems(client.problems())
+    if is_judged:
+        yield from confirm_no_stalls(list(check_problems(client.problems())))
+    else:
+        yield from check_diagnosis(diagnosis)
+        with suppress(NotFound):  # Releases before 0.8.0 have no such list.
+            yield from check_problems(client.problems())
     if health := diagnosis.get("health"):  # Releases before 0.5.0 do not report it.
+        yield from () if is_judged else check_failing_pools(health)
         yield from check_work_health(health)
         if health["connections"]:
             workers = 0 if diagnosis["broker_away"] else len(client.workers())
@@ -201,17 +222,27 @@ class _Leadership(TypedDict):
     leader: str | None
 
 
-def check_workers(workers: Sequence[documents.Worker], *, needed: bool = True) -> Iterator[Finding]:
-    """Check that workers can take runs and use this release. Unless they are `needed`, having none is a warning."""
-    accepting = [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
+def _list_accepting(workers: Sequence[documents.Worker]) -> list[documents.Worker]:
+    return [worker for worker in workers if not (worker.get("cordoned") or worker.get("draining"))]
+
+
+def check_workers(
+    workers: Sequence[documents.Worker], *, needed: bool = True, is_judged: bool = False
+) -> Iterator[Finding]:
+    """Check that workers can take runs and use this release.
+
+    Unless they are `needed`, having none is a warning. `is_judged` means that the server reports their pressure.
+    """
+    accepting = _list_accepting(workers)
+    report = fail if needed else warn
     if not workers:
-        yield (fail if needed else warn)(
+        yield report(
             "workers",
             "no workers are running, so runs cannot start",
             "start oah-worker, or read the log of a worker that does not become ready",
         )
     elif not accepting:
-        yield fail(
+        yield report(
             "workers",
             f"all {len(workers)} workers are cordoned or draining, so runs cannot start",
             "oah worker uncordon",
@@ -219,7 +250,7 @@ def check_workers(workers: Sequence[documents.Worker], *, needed: bool = True) -
     elif all(worker.get("withdrawn") and not worker.get("profiles") for worker in accepting):
         yield fail("workers", "the workers can serve none of their profiles", "oah worker show lists the reasons")
     else:
-        yield from _check_capacity(accepting, len(workers))
+        yield from _check_capacity(accepting, len(workers), is_judged=is_judged)
     versions = Counter(str(worker.get("version")) for worker in workers)
     if set(versions) - {__version__}:
         found = ", ".join(f"{count} of {version}" for version, count in sorted(versions.items()))
@@ -242,14 +273,14 @@ def check_cordons(cordons: Sequence[documents.WorkerCordon]) -> Iterator[Finding
             yield warn("cordons", message, "oah worker cordons, oah worker uncordon NAME")
 
 
-def _check_capacity(accepting: Sequence[documents.Worker], workers: int) -> Iterator[Finding]:
+def _check_capacity(accepting: Sequence[documents.Worker], workers: int, *, is_judged: bool) -> Iterator[Finding]:
     """Report the available slots and any workers under resource pressure."""
     under_pressure = [worker for worker in accepting if worker.get("pressure")]
     healthy = [worker for worker in accepting if not worker.get("pressure")]
     slots = sum(int(worker.get("slots_max") or worker.get("slots") or 0) for worker in healthy)
-    if healthy:
+    if healthy or is_judged:
         yield ok("workers", f"{len(healthy)} of {workers} accepting runs, {slots} slots")
-    if under_pressure:
+    if under_pressure and not is_judged:
         resources = describe_pressure(each for worker in under_pressure for each in worker["pressure"])
         message = f"{len(under_pressure)} of {workers} workers accept no runs ({resources})"
         hint = "see oah worker list and the workers' logs; OAH_WORKER__PRESSURE__* sets the resource thresholds"
@@ -265,10 +296,10 @@ def check_leader(controller: documents.Controller | _Leadership) -> Iterator[Fin
         yield fail("leader", "there is no leader, so runs of lost workers are not recovered", "start oah-controller")
 
 
-def check_queue(queue: documents.QueueHealth) -> Iterator[Finding]:
-    """Check that live workers can claim the ready sessions."""
+def check_queue(queue: documents.QueueHealth, *, is_judged: bool = False) -> Iterator[Finding]:
+    """Check that live workers can claim the ready sessions, unless the server has judged that."""
     waiting, schedulable = queue.get("uniqueReadySessionCount") or 0, queue.get("readySessionCount") or 0
-    if waiting > schedulable:
+    if waiting > schedulable and not is_judged:
         yield warn(
             "queue",
             f"{waiting - schedulable} ready session(s) that no live worker can take",
@@ -336,7 +367,7 @@ def _check_schema(store: Store) -> Iterator[Finding]:
 
 
 def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
-    from oah.services.monitoring import problems, wait_reasons, work_health
+    from oah.services.monitoring import problems, work_health
 
     try:
         with direct_broker(settings) as broker:
@@ -347,7 +378,8 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             yield from check_leader({"leader": broker.leader()})
             # A report has the fields that the checks read, under the same names.
             workers = [cast("documents.Worker", asdict(worker)) for worker in broker.list_workers()]
-            yield from check_workers(workers, needed=bool(store.stats.count_queued_runs()))
+            is_needed = bool(workers or store.stats.count_queued_runs()) and not store.pauses.list_pauses()
+            yield from check_workers(workers, needed=is_needed, is_judged=True)
             yield from check_protection(workers)
             yield from check_unsaved_pods(workers)
             health = work_health.serialize_work_health(store.activity.get_work_health(None))
@@ -357,10 +389,8 @@ def _examine_broker(settings: Settings, store: Store) -> Iterator[Finding]:
             yield from check_poison(broker)
             yield from examine_stored_files(store)
             yield from check_consistency(store, broker, lease=settings.lease, pause=time.sleep).findings()
-            diagnosis = wait_reasons.diagnose(store.wait_reasons, store.recovery, broker, None, lease=settings.lease)
-            yield from check_diagnosis(cast("documents.Diagnosis", wait_reasons.serialize_diagnosis(diagnosis)))
             found = problems.list_problems(store, broker, None, lease=settings.lease)
-            yield from check_problems(map(problems.serialize_problem, found))
+            yield from confirm_no_stalls(list(check_problems(map(problems.serialize_problem, found))))
     except InvalidRequest as error:
         yield (warn if settings.in_process else fail)("broker", error.message, error.hint)
 

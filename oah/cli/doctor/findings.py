@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, TypedDict
 
@@ -38,16 +38,26 @@ class FindingDocument(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `check` is a stable identifier."""
+    """The result of one check.
+
+    Attributes:
+        check: A stable identifier.
+        problem_checks: For one of the server's problems, all checks that report it. Only `--json` lists each of them.
+    """
 
     check: str
     level: Level
     message: str
     hint: str | None = None
+    problem_checks: Mapping[str, Level] = field(default_factory=dict)
 
-    def document(self) -> FindingDocument:
-        """Serialize the finding for `--json`."""
-        return {"check": self.check, "level": str(self.level), "message": self.message, "hint": self.hint}
+    def documents(self) -> list[FindingDocument]:
+        """Serialize the finding for `--json`, once for each check."""
+        levels = self.problem_checks or {self.check: self.level}
+        return [
+            {"check": check, "level": str(level), "message": self.message, "hint": self.hint}
+            for check, level in levels.items()
+        ]
 
 
 def ok(check: str, message: str) -> Finding:

@@ -1,22 +1,40 @@
-"""Show the server's problems as findings."""
+"""Show the server's problems as findings, in place of the doctor's own findings about the same conditions."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from oah.cli.doctor.findings import Finding, warn
+from oah.cli.doctor.findings import Finding, Level, ok
 from oah.cli.output import format_age, format_cell
 
 if TYPE_CHECKING:
     from oah.core import documents
 
-_OWN_CHECKS = frozenset({"broker_unavailable", "no_leader", "stalled_session", "long_waits"})
-"""Problems that appear under released names, such as `leader` and `stuck_waiting`, from the same facts."""
+FIRST_JUDGING_RELEASE = "0.9.0"
+"""From this release on, each problem has its severity and its check names."""
+_FALLBACK_CHECKS = frozenset({"broker_unavailable", "no_leader", "stalled_session", "long_waits"})
+"""The problems of release 0.8.0 that the doctor reports from that server's diagnosis instead."""
 
 
 def check_problems(problems: Iterable[documents.CurrentProblem]) -> Iterator[Finding]:
-    """Yield a warning for each problem. Scripts rely on the exit status, so none is an error."""
-    for problem in (each for each in problems if each["kind"] not in _OWN_CHECKS):
+    """Yield a finding for each problem."""
+    for problem in (each for each in problems if "checks" in each or each["kind"] not in _FALLBACK_CHECKS):
         age = f" (began {format_age(problem['since'])} ago)" if problem["since"] else ""
-        yield warn(problem["kind"], format_cell(problem["summary"]) + age, "; ".join(problem["commands"]))
+        checks = problem.get("checks", {problem["kind"]: "warning"})
+        levels = {name: Level.ERROR if severity == "error" else Level.WARNING for name, severity in checks.items()}
+        level = Level.ERROR if Level.ERROR in levels.values() else Level.WARNING
+        message = format_cell(problem["summary"]) + age
+        yield Finding(next(iter(levels)), level, message, "; ".join(problem["commands"]), problem_checks=levels)
+
+
+def confirm_no_stalls(findings: Sequence[Finding]) -> list[Finding]:
+    """Add a passing finding unless one of the findings is about stalled work."""
+    is_stuck = any(name.startswith("stuck_") for each in findings for name in each.problem_checks)
+    return [*findings, *([] if is_stuck else [ok("stuck", "no stalled work")])]
+
+
+def omit_explained(findings: Sequence[Finding]) -> list[Finding]:
+    """Omit the doctor's own findings for the checks under which the server reports a problem."""
+    explained = {name for each in findings for name in each.problem_checks}
+    return [each for each in findings if each.problem_checks or each.check not in explained]

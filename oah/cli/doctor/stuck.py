@@ -1,4 +1,4 @@
-"""Turn the diagnosis of stalled work into `oah doctor` findings."""
+"""Judge the diagnosis of a server before release 0.9.0, whose problems have no severity or check names."""
 
 from __future__ import annotations
 

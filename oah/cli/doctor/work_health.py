@@ -25,8 +25,8 @@ _OTHER_CONNECTIONS = 12
 _CONNECTIONS_HINT = "raise max_connections, or put PgBouncer in front of PostgreSQL"
 
 
-def check_work_health(health: documents.WorkHealth) -> Iterator[Finding]:
-    """Name the causes of recent failures and waits."""
+def check_failing_pools(health: documents.WorkHealth) -> Iterator[Finding]:
+    """Report the failing pools of a server before release 0.9.0. A later one lists their causes as problems."""
     for pool in health["pools"]:
         if pool["failing"]:
             errors = pool["errors"]
@@ -35,6 +35,10 @@ def check_work_health(health: documents.WorkHealth) -> Iterator[Finding]:
                 f"{sum(errors.values())} of {pool['finished']} recent runs in pool {pool['pool']} failed: {causes}"
             )
             yield fail("failures", message, "oah run list --status failed, then oah run show RUN")
+
+
+def check_work_health(health: documents.WorkHealth) -> Iterator[Finding]:
+    """Warn about signs that are too slight to be problems, such as a single run that a provider has refused."""
     for code, (problem, hint) in _PROVIDER_PROBLEMS.items():
         if count := sum(pool["errors"].get(code, 0) for pool in health["pools"]):
             yield warn("provider", f"{count} recent run(s) failed because the model provider {problem} ({code})", hint)

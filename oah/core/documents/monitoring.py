@@ -176,6 +176,14 @@ class Diagnosis(TypedDict):
     health: NotRequired[Annotated[WorkHealth, "Recent failures and database connections."]]
 
 
+class HeldRuns(TypedDict):
+    """The runs that a circuit breaker holds."""
+
+    runs: Annotated[int, "Number of runs."]
+    since: Annotated[Timestamp, "Arrival of the run that has waited longest."]
+    until: Annotated[Timestamp, "End of the first hold. That run then starts, unless a pause keeps it queued."]
+
+
 class CurrentProblem(TypedDict):
     """A current fault that needs a person."""
 
@@ -186,8 +194,11 @@ class CurrentProblem(TypedDict):
     pool: Annotated[str | None, "Name of the pool, if only one is affected."]
     since: Annotated[Timestamp | None, "Start of the problem, if it is known."]
     runs: Annotated[int, "Number of runs that have failed or are waiting because of it."]
-    summary: Annotated[str, "One sentence for a person."]
+    summary: Annotated[str, "A short description for a person."]
     commands: Annotated[list[str], "Commands that cure it and requeue its runs, in order."]
+    severity: NotRequired[Annotated[str, "`warning`, or `error` if it makes `oah doctor` exit with 1."]]
+    checks: NotRequired[Annotated[dict[str, str], "The checks of `oah doctor` that report it, with their severities."]]
+    held: NotRequired[Annotated[HeldRuns | None, "The runs that a circuit breaker holds because of it."]]
 
 
 class ClosedBreaker(TypedDict):

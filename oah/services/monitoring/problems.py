@@ -8,12 +8,14 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 
 from oah.core import documents
-from oah.core.model.fleet.problem import Problem, ProblemKind
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.problem import HeldRuns, Problem, ProblemKind, Severity
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.monitoring import problems as policy
 from oah.core.policy.monitoring.problems import format_command
 from oah.core.policy.monitoring.wait_reasons import WaitCode, format_withdrawals
 from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Clock
 from oah.ports.store.monitoring.problems import ProblemFacts
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
@@ -39,30 +41,42 @@ def list_problems(store: Store, broker: Broker, workspace_id: WorkspaceId | None
     )
     workers = state.workers if workspace_id is None else ()
     list_failure_times = partial(store.problems.list_failure_times, workspace_id)
+    breakers = [each for each in facts.breakers if each.is_problem]
     found = [
         *_find_outages(state),
-        *map(policy.describe_breaker, facts.breakers),
+        *(policy.describe_breaker(each, facts.now) for each in breakers),
         *policy.find_worker_problems(workers),
-        *policy.find_failures(facts.endings, facts.breakers, workers, list_failure_times),
+        *policy.find_failures(facts.endings, breakers, workers, list_failure_times),
         *policy.find_silence(facts.silent_runs),
         *map(policy.describe_quarantine, facts.quarantined),
         *map(policy.describe_dead_letters, facts.dead_letters),
         *policy.find_wake_chains(facts.wake_chains),
         *_find_stalls(queues, facts.now),
-        *(_find_unserved_lanes(queues, facts.now) if workspace_id is None else ()),
+        *(_find_unserved_lanes(queues, state, facts.now) if workspace_id is None else ()),
     ]
     explained = {(each.pool, _CAUSES_OF_WAITS.get(each.kind)) for each in found}
     found += [each for each in _find_long_waits(queues, facts, state) if (each.pool, each.cause) not in explained]
-    return sorted(found, key=lambda each: (_RANKS[each.kind], -each.runs, each.culprit))
+    graded = (policy.grade_failures(each, facts.endings) for each in found)
+    return sorted(graded, key=lambda each: (_RANKS[each.kind], -each.runs, each.culprit))
 
 
 def _find_outages(state: DispatchState) -> Iterator[Problem]:
     if state.unavailable:
         summary = "Redis is unavailable, so no run can start"
-        yield Problem(kind=ProblemKind.BROKER_UNAVAILABLE, summary=summary, commands=("oah doctor --direct",))
+        yield Problem(
+            kind=ProblemKind.BROKER_UNAVAILABLE,
+            summary=summary,
+            commands=("oah doctor --direct",),
+            checks={"ready": Severity.ERROR},
+        )
     elif not state.leader:
         summary = "no leader is elected, so recovery and schedules are stopped"
-        yield Problem(kind=ProblemKind.NO_LEADER, summary=summary, commands=("oah controller run",))
+        yield Problem(
+            kind=ProblemKind.NO_LEADER,
+            summary=summary,
+            commands=("oah controller run",),
+            checks={"leader": Severity.ERROR},
+        )
 
 
 def _find_stalls(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
@@ -75,6 +89,7 @@ def _find_stalls(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
     ):
         if items:
             oldest = items[0]
+            is_delay = cause == "undelivered"
             yield Problem(
                 kind=ProblemKind.STALLED_SESSION,
                 cause=cause,
@@ -83,10 +98,23 @@ def _find_stalls(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
                 runs=sum(each.run_id is not None for each in items),
                 summary=f"{len(items)} session(s) have {text}, starting with {oldest.session_id}",
                 commands=(format_command(*command, oldest.session_id),),
+                checks={"stuck_messages": Severity.WARNING} if is_delay else {f"stuck_{cause}": Severity.ERROR},
             )
+    if unplaced := queues.unplaced:
+        yield Problem(
+            kind=ProblemKind.STALLED_SESSION,
+            cause="unplaced",
+            culprit=unplaced[0],
+            runs=len(unplaced),
+            summary=f"{len(unplaced)} session(s) with waiting runs are missing from Redis, starting with {unplaced[0]}",
+            commands=("oah queue repair",),
+            checks={"stuck_unplaced": Severity.WARNING},
+        )
 
 
-def _find_unserved_lanes(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
+def _find_unserved_lanes(queues: QueueDiagnosis, state: DispatchState, now: datetime) -> Iterator[Problem]:
+    has_fleet = any(each.profiles and not (each.cordoned or each.draining) for each in state.workers)
+    errors = dict.fromkeys(("stuck_lanes",) if has_fleet else ("stuck_lanes", "workers"), Severity.ERROR)
     for lane, sessions in queues.unserved.items():
         if lane not in queues.claimable_lanes:  # A paused pool may scale to zero.
             continue
@@ -99,8 +127,15 @@ def _find_unserved_lanes(queues: QueueDiagnosis, now: datetime) -> Iterator[Prob
             since=now - max(ages) if ages else None,
             runs=sessions,
             summary=f"no worker serves {lane}, where {sessions} session(s) wait{reasons}",
-            commands=(format_command("worker", "run", "--pool", lane.pool),),
+            commands=(_format_worker_cure(lane, state),),
+            checks=errors | dict.fromkeys((ProblemKind.NO_WORKERS.value, "queue"), Severity.WARNING),
         )
+
+
+def _format_worker_cure(lane: Lane, state: DispatchState) -> str:
+    cordoned = (each.name for each in state.workers if each.cordon and not each.draining and each.serves(lane))
+    name = next(cordoned, None)
+    return format_command("worker", "uncordon", name) if name else format_command("worker", "run", "--pool", lane.pool)
 
 
 def _find_long_waits(queues: QueueDiagnosis, facts: ProblemFacts, state: DispatchState) -> Iterator[Problem]:
@@ -128,29 +163,41 @@ def _find_long_waits(queues: QueueDiagnosis, facts: ProblemFacts, state: Dispatc
             runs=len(ages),
             summary=f"{count} run(s) of pool {pool} have waited for over a minute: {queues.reasons[oldest].message}",
             commands=(format_command("run", "show", oldest),),
+            checks={"stuck_waiting": Severity.WARNING},
         )
 
 
 def serialize_problem(problem: Problem) -> documents.CurrentProblem:
     """Return a problem's document."""
-    since = problem.since and problem.since.astimezone(UTC)
     return {
         "kind": problem.kind.value,
         "cause": problem.cause or None,
         "culprit": problem.culprit or None,
         "workspace": problem.workspace or None,
         "pool": problem.pool or None,
-        "since": None if since is None else documents.Timestamp(since.strftime("%Y-%m-%dT%H:%M:%S.%fZ")),
+        "since": _format_time(problem.since) if problem.since else None,
         "runs": problem.runs,
         "summary": problem.summary,
         "commands": list(problem.commands),
+        "severity": problem.severity.value,
+        "checks": {name: severity.value for name, severity in problem.named_checks.items()},
+        "held": _serialize_hold(problem.held) if problem.held else None,
     }
+
+
+def _serialize_hold(held: HeldRuns) -> documents.HeldRuns:
+    return {"runs": held.runs, "since": _format_time(held.since), "until": _format_time(held.until)}
+
+
+def _format_time(timestamp: datetime) -> documents.Timestamp:
+    return documents.Timestamp(timestamp.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ"))
 
 
 class ProblemGauges:
     """Exports the deployment's problems. On `Unavailable`, the old values remain."""
 
-    def __init__(self, telemetry: Telemetry, read: Callable[[], Sequence[Problem]]) -> None:
+    def __init__(self, telemetry: Telemetry, clock: Clock, read: Callable[[], Sequence[Problem]]) -> None:
+        self._clock = clock
         self._telemetry = telemetry
         self._read = read
         self._series: set[tuple[str, ...]] = set()
@@ -167,9 +214,19 @@ class ProblemGauges:
             labels = {"kind": kind, "cause": cause, "culprit": culprit, "workspace": workspace, "pool": pool}
             self._telemetry.gauge("oah_problem_runs", count, **labels)
         self._series = set(runs)
+        self._export_holds([each.held for each in problems if each.held])
         self._telemetry.gauge("oah_problems", len(problems))
+
+    def _export_holds(self, holds: Sequence[HeldRuns]) -> None:
+        now = self._clock.now()
+        waited = now - min((each.since for each in holds), default=now)
+        left = min((each.until for each in holds), default=now) - now
+        self._telemetry.gauge("oah_held_runs", sum(each.runs for each in holds))
+        self._telemetry.gauge("oah_held_wait_seconds", max(waited.total_seconds(), 0))
+        self._telemetry.gauge("oah_hold_remaining_seconds", max(left.total_seconds(), 0))
 
     def clear(self) -> None:
         """Remove the gauges. `oah_problems` goes first, because the alert rules keep their state without it."""
         self._telemetry.remove_gauge("oah_problems")
-        self._telemetry.remove_gauge("oah_problem_runs")
+        for name in ("oah_problem_runs", "oah_held_runs", "oah_held_wait_seconds", "oah_hold_remaining_seconds"):
+            self._telemetry.remove_gauge(name)

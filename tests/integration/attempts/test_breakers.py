@@ -1,5 +1,6 @@
 """Test circuit breakers with real workers, from the failures to the commands that cure them."""
 
+import json
 import logging
 import shlex
 
@@ -258,8 +259,9 @@ def test_worker_that_alone_fails_a_workspace_leaves_it_to_a_peer_and_is_named(si
     assert (problem["kind"], problem["culprit"], problem["cause"]) == ("broken_worker", worker.context.name, code)
 
     program.default = []
-    for command in problem["commands"]:
-        assert invoke(site, command).exit_code == 0
+    cure, requeue = problem["commands"]
+    assert json.loads(invoke(site, f"{requeue} --dry-run --json").stdout)["total"] >= 2
+    assert invoke(site, cure).exit_code == 0
     eventually(lambda: not worker.context.avoided.reports)
 
 
@@ -280,3 +282,27 @@ def test_hung_runs_can_be_requeued_right_after_a_waiting_cancel(site, count):
     for command in ("oah run cancel --force --wait", "oah requeue"):
         assert invoke(site, f"{command} {' '.join(runs)}").exit_code == 0
     assert {site.result(run)["status"] for run in runs} == {"completed"}
+
+
+def test_doctor_gives_a_pause_no_error_and_an_unserved_pool_one_cause(site):
+    def list_findings(command):
+        """This deployment has no leader, and its API never reports that it is ready."""
+        lines = (
+            line for line in invoke(site, command).stdout.splitlines() if line.split()[1] not in ("leader", "ready")
+        )
+        return [line for line in lines if "gpu" in line or line.startswith("error")]
+
+    site.client.pause("pool", "gpu")
+    queue(site, 1, pool="gpu")
+    eventually(lambda: site.client.diagnosis()["unserved_lanes"])
+    assert (list_findings("oah doctor"), find_problems(site.client)) == ([], [])
+
+    site.client.resume("pool", "gpu")
+    [problem] = eventually(lambda: find_problems(site.client))
+    [line] = list_findings("oah doctor")
+    assert line.split()[:2] == ["error", "stuck_lanes"]
+    assert problem["summary"] in line and problem["commands"][0] in line
+    assert problem["summary"] in " ".join(invoke(site, "oah top --once").stdout.split())
+    findings = json.loads(invoke(site, "oah doctor --json").stdout)["findings"]
+    levels = {each["check"]: each["level"] for each in findings if "gpu" in each["message"]}
+    assert levels == {"stuck_lanes": "error", "workers": "error", "no_workers": "warning", "queue": "warning"}

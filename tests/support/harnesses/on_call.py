@@ -9,6 +9,7 @@ import sys
 import time
 from collections import Counter
 from contextlib import contextmanager
+from datetime import datetime
 from pathlib import Path
 
 import httpx
@@ -159,13 +160,17 @@ class Drill:
         statuses.update(each["data"]["previous_status"] for each in requeues)
         finished = statuses["completed"] + statuses["failed"]
         pools = self.client.pools()
+        holds = [each["held"] for each in self.get("problems")["items"] if each["held"]]
+        waits = [time.time() - datetime.fromisoformat(each["since"]).timestamp() for each in holds]
+        waits += [pool["oldest_wait_seconds"] for pool in pools]
         return {
             "Leader": 1,
             "Success rate": pytest.approx(statuses["completed"] / finished if finished else math.nan, nan_ok=True),
             "Completed runs": statuses["completed"],
             "Failed runs": statuses["failed"],
             "Queued runs": statuses["queued"],
-            "Longest wait": pytest.approx(max((pool["oldest_wait_seconds"] for pool in pools), default=0), abs=15),
+            "Longest wait": pytest.approx(max(waits, default=0), abs=15),
+            "Held runs": sum(each["runs"] for each in holds),
             "Free slots": sum(pool["idle_slots"] for pool in pools),
             "Cost": sum(each["usage"]["cost_usd"] or 0 for each in self.get("usage")["items"]),
         }

@@ -6,14 +6,15 @@ from collections.abc import Collection
 from dataclasses import asdict
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, case, exists, func, select, text, update
+from sqlalchemy import ColumnElement, Connection, case, exists, func, select, update
 
 from oah.adapters.sql.columns import MICROSECOND, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers, pauses
-from oah.adapters.sql.schema.runs import QUEUED, runs, sessions
+from oah.adapters.sql.schema.runs import sessions
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, Counting, Trying, Waiting
 from oah.core.model.dispatch.group import GroupKind
+from oah.core.model.fleet.problem import HeldRuns
 
 IS_OPEN = breakers.c.next_trial_at.is_not(None)
 IS_HELD = breaker_holds.c.held_until > select(now()).scalar_subquery()
@@ -51,11 +52,13 @@ def count_held_runs(connection: Connection, breaker_id: str) -> int:
     return int(connection.scalar(select(func.sum(held.c.queued))) or 0)
 
 
-def count_held_retries(connection: Connection, breaker: Breaker) -> int:
-    """Count the failed attempts of the held runs that have already met a breaker's fault."""
-    held = select(breaker_holds.c.session_id).where(breaker_holds.c.breaker_id == breaker.circuit.id, IS_HELD)
-    retried = (text(QUEUED), runs.c.session_id.in_(held), runs.c.error_code == breaker.code)
-    return int(connection.scalar(select(func.sum(runs.c.failed_attempts)).where(*retried)) or 0)
+def read_held_runs(connection: Connection, breaker_id: str) -> HeldRuns | None:
+    """Describe the runs that a breaker holds, if there are any."""
+    c = breaker_holds.c
+    query = select(func.min(c.arrived_at), func.min(c.held_until)).where(c.breaker_id == breaker_id, IS_HELD)
+    since, until = connection.execute(query).one()
+    count = count_held_runs(connection, breaker_id)
+    return HeldRuns(runs=count, since=since, until=until) if count and since else None
 
 
 def find_holding_breakers(connection: Connection, session_ids: Collection[str]) -> dict[str, Breaker]:

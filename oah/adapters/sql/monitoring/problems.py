@@ -8,7 +8,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, Table, case, exists, func, select, text, true
 
-from oah.adapters.sql.breakers.rows import IS_OPEN, count_held_retries, count_held_runs, read_breakers
+from oah.adapters.sql.breakers.rows import IS_OPEN, read_breakers, read_held_runs
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.wake_chains import read_wake_chains
@@ -27,17 +27,36 @@ from oah.adapters.sql.schema.runs import (
     workspace_counters,
     workspaces,
 )
+from oah.core.model.dispatch.breaker import Circuit, CircuitKind
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, WorkerId, WorkspaceId, worker_name
+from oah.core.model.runs.error_owners import list_codes
 from oah.core.model.runs.run import RecoveryState, RunStatus
+from oah.core.model.sessions.session import SessionState
 from oah.core.policy.monitoring.failure_rates import MAX_RUNS, WINDOW
-from oah.core.policy.monitoring.problems import SILENCE, Backlog, Endings, OpenBreaker, SilentRun, Tally
+from oah.core.policy.monitoring.problems import (
+    SILENCE,
+    Backlog,
+    Endings,
+    FailedRun,
+    OpenBreaker,
+    Quarantine,
+    SilentRun,
+    Tally,
+)
 from oah.ports.store.monitoring.problems import ProblemFacts
 
 _MAX_INCIDENT_RUNS = 10 * MAX_RUNS
 _CANNOT_RUN = (126, 127)
 _POOL = select(sessions.c.pool).where(sessions.c.id == runs.c.session_id).label("pool")
 _AGENT = select(sessions.c.agent).where(sessions.c.id == runs.c.session_id).label("agent")
+_LATEST_ENDINGS = (
+    select(runs.c.ended_at, runs.c.error_code, runs.c.workspace_id, runs.c.session_id)
+    .where(text(ENDED))
+    .order_by(runs.c.ended_at.desc())
+    .limit(_MAX_INCIDENT_RUNS)
+    .subquery()
+)
 
 
 class ProblemRepository(Repository):
@@ -45,8 +64,6 @@ class ProblemRepository(Repository):
 
     def read_facts(self, workspace_id: WorkspaceId | None) -> ProblemFacts:
         """Read the current facts."""
-        is_quarantined = runs.c.recovery_state == RecoveryState.QUARANTINED
-        quarantined = _select_tally(runs, runs.c.ended_at, workspace_id).where(text(RECOVERED), is_quarantined)
         # A run's dead letter repeats its quarantine.
         letters = _select_tally(dead_letters, dead_letters.c.first_at, workspace_id).where(
             text(DEAD), dead_letters.c.kind != "run"
@@ -59,7 +76,7 @@ class ProblemRepository(Repository):
                 breakers=_read_open_breakers(connection, workspace_id),
                 endings=_read_endings(connection, workspace_id, timestamp - WINDOW),
                 silent_runs=_read_silent_runs(connection, workspace_id, timestamp - SILENCE),
-                quarantined=[Tally(**row) for row in connection.execute(quarantined).mappings()],
+                quarantined=_read_quarantine(connection, workspace_id),
                 dead_letters=[Tally(**row) for row in connection.execute(letters).mappings()],
                 wake_chains=read_wake_chains(connection, workspace_id, timestamp - WINDOW),
                 backlog=_read_backlog(connection, workspace_id),
@@ -67,8 +84,7 @@ class ProblemRepository(Repository):
 
     def list_failure_times(self, workspace_id: WorkspaceId | None, pool: str, code: str) -> list[datetime]:
         """Return when the latest runs of a pool failed with an error code, newest first."""
-        recent = select(runs.c.ended_at, runs.c.error_code, runs.c.workspace_id, runs.c.session_id).where(text(ENDED))
-        latest = recent.order_by(runs.c.ended_at.desc()).limit(_MAX_INCIDENT_RUNS).subquery().c
+        latest = _LATEST_ENDINGS.c
         query = select(latest.ended_at).where(
             latest.error_code == code,
             _is_in(latest.workspace_id, workspace_id),
@@ -103,11 +119,39 @@ def _read_open_breakers(connection: Connection, workspace_id: WorkspaceId | None
         OpenBreaker(
             breaker=each,
             workspace=connection.execute(select(_name_workspace(each.circuit.workspace_id))).scalar_one(),
-            held_runs=count_held_runs(connection, each.circuit.id),
-            retries=count_held_retries(connection, each),
+            held=read_held_runs(connection, each.circuit.id),
+            failed=_read_failed_runs(connection, each.circuit),
         )
         for each in read_breakers(connection, IS_OPEN, _is_in(breakers.c.workspace_id, workspace_id))
     ]
+
+
+def _read_failed_runs(connection: Connection, circuit: Circuit) -> list[FailedRun]:
+    latest = _LATEST_ENDINGS.c
+    of_session = sessions.c.id == latest.session_id
+    state = select(sessions.c.state).where(of_session).scalar_subquery()
+    query = select(latest.ended_at, latest.error_code, state).where(
+        latest.workspace_id == circuit.workspace_id,
+        latest.error_code.in_(list_codes(lambda fault: fault.circuit is circuit.kind)),
+    )
+    if circuit.kind is CircuitKind.PROVIDER:
+        query = query.where(select(sessions.c.agent).where(of_session).scalar_subquery() == circuit.subject)
+    rows = connection.execute(query)
+    return [FailedRun(ended_at=at, code=code, is_closed=state != SessionState.OPEN) for at, code, state in rows]
+
+
+def _read_quarantine(connection: Connection, workspace_id: WorkspaceId | None) -> list[Quarantine]:
+    quarantined = select(runs.c.workspace_id, runs.c.recovery["reason"].as_string().label("reason"), runs.c.ended_at)
+    found = quarantined.where(
+        text(RECOVERED), runs.c.recovery_state == RecoveryState.QUARANTINED, _is_in(runs.c.workspace_id, workspace_id)
+    ).subquery()
+    query = select(_name_workspace(found.c.workspace_id), found.c.reason, func.count(), func.min(found.c.ended_at))
+    by_workspace: dict[str, Quarantine] = {}
+    for name, reason, count, since in connection.execute(query.group_by(found.c.workspace_id, found.c.reason)):
+        known = by_workspace.get(name, Quarantine(workspace=name, reasons={}, since=since))
+        reasons = {**known.reasons, reason or "unknown": count}
+        by_workspace[name] = Quarantine(workspace=name, reasons=reasons, since=min(known.since, since))
+    return list(by_workspace.values())
 
 
 def _read_endings(connection: Connection, workspace_id: WorkspaceId | None, since: datetime) -> list[Endings]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 
@@ -29,6 +30,22 @@ class ProblemKind(StrEnum):
     DEAD_LETTERS = "dead_letters"
 
 
+class Severity(StrEnum):
+    """How bad a problem is. An error makes `oah doctor` exit with 1."""
+
+    WARNING = "warning"
+    ERROR = "error"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HeldRuns:
+    """The runs that a circuit breaker holds. The oldest arrived at `since`, and the first hold ends at `until`."""
+
+    runs: int
+    since: datetime
+    until: datetime
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
     """One problem. `documents.CurrentProblem` describes the fields. A text that does not apply is empty."""
@@ -42,3 +59,16 @@ class Problem:
     pool: str = ""
     since: datetime | None = None
     runs: int = 0
+    checks: Mapping[str, Severity] = field(default_factory=dict)
+    """The released checks of `oah doctor` that report it, the main one first. Without any, the kind is a warning."""
+    held: HeldRuns | None = None
+
+    @property
+    def named_checks(self) -> Mapping[str, Severity]:
+        """The checks, or else the kind."""
+        return self.checks or {self.kind.value: Severity.WARNING}
+
+    @property
+    def severity(self) -> Severity:
+        """The worst severity of its checks."""
+        return Severity.ERROR if Severity.ERROR in self.checks.values() else Severity.WARNING

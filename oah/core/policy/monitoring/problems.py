@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import shlex
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from oah.core.model.dispatch.breaker import Avoidance, Breaker, CircuitKind
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.fleet.problem import Problem, ProblemKind
+from oah.core.model.fleet.problem import HeldRuns, Problem, ProblemKind, Severity
 from oah.core.model.fleet.worker import WorkerReport, describe_pressure
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.runs.error_owners import Owner, get_fault
-from oah.core.policy.dispatch.circuits import describe_fault
+from oah.core.policy.dispatch.circuits import describe_fault, find_sole_session
 from oah.core.policy.monitoring.failure_rates import WINDOW, PoolOutcomes
+from oah.core.policy.recovery.lost_runs import ATTEMPTS_EXHAUSTED, TOOL_MAY_HAVE_ACTED
 
 SILENCE = timedelta(minutes=10)
 """A running run without output, a step or a progress report for this long is silent."""
@@ -28,16 +29,44 @@ _MIN_POOL_RUNS = 20
 _MIN_WORKER_RUNS = 5
 _MAX_PEER_SHARE = 0.1
 _MAX_LISTED_RUNS = 100
+_QUARANTINE_REASONS = {
+    ATTEMPTS_EXHAUSTED: "kept losing their workers, and may have crashed them",
+    TOOL_MAY_HAVE_ACTED: "lost their workers while they waited for an answer, so a tool may already have acted",
+}
+_CAUSES_OF_FAILURES = frozenset(
+    {
+        ProblemKind.REJECTED_KEY,
+        ProblemKind.PROVIDER_OUTAGE,
+        ProblemKind.REPOSITORY_CREDENTIAL,
+        ProblemKind.REPOSITORY_OUTAGE,
+        ProblemKind.BROKEN_WORKER,
+        ProblemKind.FAILING_POOL,
+    }
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FailedRun:
+    """A run that has failed and has not been requeued. `is_closed` means that its session takes no more runs."""
+
+    ended_at: datetime
+    code: str
+    is_closed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenBreaker:
-    """An open breaker with the runs that it holds. `retries` counts the failed attempts of those runs."""
+    """An open breaker, and the latest runs of its workspace that failed with an error of its outside system."""
 
     breaker: Breaker
     workspace: str
-    held_runs: int
-    retries: int = 0
+    held: HeldRuns | None = None
+    failed: Sequence[FailedRun] = ()
+
+    @property
+    def is_problem(self) -> bool:
+        """Whether it needs a person. One session's failures do only while they delay its other runs."""
+        return self.held is not None or find_sole_session(self.breaker) is None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,6 +107,15 @@ class Tally:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Quarantine:
+    """A workspace's quarantined runs, counted by their recovery reason, and the time at which the oldest ended."""
+
+    workspace: str
+    reasons: Mapping[str, int]
+    since: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Backlog:
     """The workspace with the most queued runs. `total` counts those of all workspaces."""
 
@@ -104,18 +142,22 @@ class WakeChain:
     since: datetime
 
 
-def describe_breaker(found: OpenBreaker) -> Problem:
-    """Return the problem of an open breaker."""
+def describe_breaker(found: OpenBreaker, now: datetime) -> Problem:
+    """Return the problem of an open breaker. The incident includes the failures before earlier breakers closed."""
     breaker = found.breaker
     circuit = breaker.circuit
-    failed = max(breaker.failures - found.retries, 0)
-    filters = ["--workspace", found.workspace, "--error-code", breaker.code]
+    since = _find_start(breaker.since, (each.ended_at for each in found.failed))
+    failed = [each for each in found.failed if each.ended_at >= since]
+    codes = dict.fromkeys((breaker.code, *(each.code for each in failed)))
+    agent = ["--agent", circuit.subject] if circuit.kind is CircuitKind.PROVIDER else []
+    requeues = (
+        _format_requeue(["--workspace", found.workspace, "--error-code", code, *agent], since) for code in codes
+    )
     is_credential = get_fault(breaker.code).is_credential
     if circuit.kind is CircuitKind.REPOSITORY:
         kind = ProblemKind.REPOSITORY_CREDENTIAL if is_credential else ProblemKind.REPOSITORY_OUTAGE
     else:
         kind = ProblemKind.REJECTED_KEY if is_credential else ProblemKind.PROVIDER_OUTAGE
-        filters += ["--agent", circuit.subject]
     secrets = circuit.secrets if is_credential else ()
     cures = [format_command("secret", "set", name, "--workspace", found.workspace) for name in secrets]
     if len(cures) != 1 or breaker.code == ProviderError.QUOTA:  # Of several secrets, one may be healthy.
@@ -125,19 +167,44 @@ def describe_breaker(found: OpenBreaker) -> Problem:
         cause=breaker.code,
         culprit=secrets[0] if secrets else circuit.subject,
         workspace=found.workspace,
-        since=breaker.since,
-        runs=failed + found.held_runs,
-        summary=(
-            f"in workspace {found.workspace}, {describe_fault(breaker)}: {failed} run(s) failed, "
-            f"and circuit breaker {circuit.id} holds {found.held_runs} run(s)"
-        ),
-        commands=(*cures, _format_requeue(filters, breaker.since)),
+        since=since,
+        runs=len(failed) + (found.held.runs if found.held else 0),
+        summary=f"in workspace {found.workspace}, {describe_fault(breaker)}: {_describe_effect(found, failed, now)}",
+        commands=(*cures, *requeues),
+        checks=dict.fromkeys((kind.value, "provider"), Severity.WARNING)
+        if circuit.kind is CircuitKind.PROVIDER
+        else {},
+        held=found.held,
     )
+
+
+def _describe_effect(found: OpenBreaker, failed: Sequence[FailedRun], now: datetime) -> str:
+    closed = sum(each.is_closed for each in failed)
+    note = f" ({closed} in closed sessions, which must be reopened before a requeue)" if closed else ""
+    held = found.held
+    text = f"{len(failed)} run(s) failed{note}, and circuit breaker {found.breaker.circuit.id} holds"
+    if held is None:
+        return f"{text} 0 run(s)"
+    waited, left = (max(each // timedelta(minutes=1), 0) for each in (now - held.since, held.until - now))
+    return (
+        f"{text} {held.runs} run(s). They have waited for up to {waited} min, and the first hold ends in {left} min. "
+        f"To keep them queued after that, run `{format_command('pause', 'workspace', found.workspace)}`"
+    )
+
+
+def _find_start(since: datetime, failure_times: Iterable[datetime]) -> datetime:
+    """Return the start of an incident, which goes back from `since` to the last pause in its failures."""
+    for earlier in sorted(failure_times, reverse=True):
+        if since - WINDOW < earlier < since:
+            since = earlier
+    return since
 
 
 def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[Problem]:
     """Yield the faults that workers report about themselves. A busy worker's high load or memory is none."""
-    for worker in (each for each in workers if not (each.cordoned or each.draining)):
+    serving = [each for each in workers if not (each.cordoned or each.draining)]
+    severity = Severity.ERROR if all(each.pressure for each in serving) else Severity.WARNING
+    for worker in serving:
         for profile, fault in worker.faults.items():
             effect = "no healthy worker can take its runs" if profile in worker.profiles else "its peers take the runs"
             filters = ["--worker", worker.name, "--agent", profile, "--error-code", fault.code]
@@ -160,6 +227,7 @@ def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[Problem]:
                 pool=worker.pool,
                 summary=f"worker {worker.name} accepts no runs: {describe_pressure(pressure)}",
                 commands=(format_command("worker", "show", worker.name),),
+                checks={"pressure": severity, ProblemKind.WORKER_PRESSURE.value: Severity.WARNING},
             )
 
 
@@ -186,7 +254,7 @@ def _describe_avoidance(worker: WorkerReport, found: Avoidance) -> Problem:
 
 def find_failures(
     endings: Iterable[Endings],
-    breakers: Iterable[OpenBreaker],
+    breakers: Sequence[OpenBreaker],
     workers: Sequence[WorkerReport],
     list_failure_times: Callable[[str, str], Sequence[datetime]],
 ) -> Iterator[Problem]:
@@ -195,6 +263,7 @@ def find_failures(
     `list_failure_times` returns when a pool's runs have failed with an error code, newest first.
     """
     explained = {(each.workspace, each.breaker.code) for each in breakers}
+    explained |= {(each.workspace, run.code) for each in breakers for run in each.failed}
     faults = {(worker.name, fault.code) for worker in workers for fault in worker.faults.values()}
     faults |= {(worker.name, each.code) for worker in workers for each in worker.avoidances if each.is_confirmed}
     serving = {each.name for each in workers if not (each.cordoned or each.draining)}
@@ -213,6 +282,21 @@ def find_failures(
             code = next(code for code in ranked if get_fault(code).is_platform or not outcomes.is_failing)
             failed = [each for each in rest if each.code == code]
             yield _describe_pool(outcomes, code, failed, list_failure_times(pool, code))
+
+
+def grade_failures(problem: Problem, endings: Iterable[Endings]) -> Problem:
+    """Make a problem an error if it is behind the failures of a pool in which many runs fail."""
+    if problem.kind not in _CAUSES_OF_FAILURES:
+        return problem
+    pools: dict[str, list[Endings]] = defaultdict(list)
+    for each in endings:
+        pools[each.pool].append(each)
+    for pool, of_pool in pools.items():
+        is_failing = PoolOutcomes(pool, sum(each.runs for each in of_pool), _count_errors(of_pool)).is_failing
+        own = (each for each in of_pool if problem.workspace in ("", each.workspace) and problem.pool in ("", pool))
+        if is_failing and any(each.code and get_fault(each.code).is_platform for each in own):
+            return replace(problem, checks={**problem.named_checks, "failures": Severity.ERROR})
+    return problem
 
 
 def _find_outliers(endings: Sequence[Endings]) -> dict[str, list[Endings]]:
@@ -263,11 +347,7 @@ def _describe_outlier(failed: Sequence[Endings]) -> Problem:
 
 
 def _describe_pool(outcomes: PoolOutcomes, code: str, failed: Sequence[Endings], times: Sequence[datetime]) -> Problem:
-    """Describe a failing pool. Its incident goes back to the last pause in those failures."""
-    since = min(each.since for each in failed)
-    for earlier in times:
-        if since - WINDOW < earlier < since:
-            since = earlier
+    since = _find_start(min(each.since for each in failed), times)
     workspaces = {each.workspace for each in failed}
     workspace = min(workspaces) if len(workspaces) == 1 else ""
     filters = ["--pool", outcomes.pool, "--error-code", code, *(["--workspace", workspace] if workspace else [])]
@@ -326,19 +406,25 @@ def find_wake_chains(chains: Iterable[WakeChain]) -> Iterator[Problem]:
         )
 
 
-def describe_quarantine(found: Tally) -> Problem:
-    """Return the problem of a workspace's quarantined runs."""
+def describe_quarantine(found: Quarantine) -> Problem:
+    """Return the problem of a workspace's quarantined runs. A person must inspect them, so no command requeues them."""
+    runs = sum(found.reasons.values())
+    reasons = (
+        f"{count} {_QUARANTINE_REASONS.get(reason, f'for the reason {reason}')}"
+        for reason, count in sorted(found.reasons.items())
+    )
+    selection = ("--workspace", found.workspace, "--recovery-state", "quarantined")
     return Problem(
         kind=ProblemKind.QUARANTINE,
         cause="worker_lost",
         culprit=found.workspace,
         workspace=found.workspace,
         since=found.since,
-        runs=found.count,
-        summary=f"{found.count} run(s) of workspace {found.workspace} kept losing workers and are in quarantine",
+        runs=runs,
+        summary=f"{runs} run(s) of workspace {found.workspace} are in quarantine: {', and '.join(reasons)}",
         commands=(
             format_command("quarantine", "list", "--workspace", found.workspace),
-            _format_requeue(["--workspace", found.workspace, "--recovery-state", "quarantined"], None),
+            format_command("requeue", *selection, "--dry-run"),
         ),
     )
 
@@ -366,6 +452,7 @@ def describe_flood(backlog: Backlog, pool: str, since: datetime, slots: int) -> 
         runs=backlog.runs,
         summary=f"workspace {backlog.workspace} has {backlog.runs} queued runs, and fills pool {pool}",
         commands=(format_command("cap", "set", "workspace", backlog.workspace, str(max(slots // 2, 1))),),
+        checks=dict.fromkeys((ProblemKind.FLOOD.value, "stuck_waiting"), Severity.WARNING),
     )
 
 
@@ -374,6 +461,6 @@ def format_command(*arguments: str) -> str:
     return shlex.join(("oah", *arguments))
 
 
-def _format_requeue(filters: Sequence[str], since: datetime | None) -> str:
-    start = () if since is None else ("--since", since.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"))
-    return format_command("requeue", *filters, *start, "--yes")
+def _format_requeue(filters: Sequence[str], since: datetime) -> str:
+    start = since.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return format_command("requeue", *filters, "--since", start, "--yes", "--wait")

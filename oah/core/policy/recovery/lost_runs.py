@@ -26,6 +26,10 @@ Strategy = RecoveryStrategy
 
 FAIL_CLOSED = "fail_closed"
 """Reason recorded when a run fails because the strategy is `fail`."""
+TOOL_MAY_HAVE_ACTED = "waiting_tool_manual_resume_required"
+"""Reason recorded when a run is quarantined because it waited for a tool."""
+ATTEMPTS_EXHAUSTED = "max_attempts_exhausted"
+"""Reason recorded when a run is quarantined because it has used up its recovery attempts."""
 SUSPECT_AFTER_LOSSES = 2
 """Number of counted losses at which every run becomes a suspect."""
 MAX_UNCOUNTED_LOSSES = 20
@@ -173,11 +177,11 @@ def decide(view: View, rules: Rules) -> Decision:
     if rules.strategy is Strategy.FAIL:
         return Fail(FAIL_CLOSED)
     if view.status is RunStatus.WAITING_TOOL and not view.awaits_agents and rules.strategy is not Strategy.REQUEUE_ALL:
-        return Quarantine("waiting_tool_manual_resume_required")
+        return Quarantine(TOOL_MAY_HAVE_ACTED)
     if view.announced and view.uncounted_losses < MAX_UNCOUNTED_LOSSES:
         return Requeue("automatic_requeue", counted=False)
     if view.recovery_attempts >= rules.max_attempts:
-        return Quarantine("max_attempts_exhausted")
+        return Quarantine(ATTEMPTS_EXHAUSTED)
     return Requeue("automatic_requeue")
 
 

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Protocol
 
 from oah.core.model.ids import RunId, WorkspaceId
-from oah.core.policy.monitoring.problems import Backlog, Endings, OpenBreaker, SilentRun, Tally, WakeChain
+from oah.core.policy.monitoring.problems import Backlog, Endings, OpenBreaker, Quarantine, SilentRun, Tally, WakeChain
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,7 +19,7 @@ class ProblemFacts:
     breakers: Sequence[OpenBreaker]
     endings: Sequence[Endings]
     silent_runs: Sequence[SilentRun]
-    quarantined: Sequence[Tally]
+    quarantined: Sequence[Quarantine]
     dead_letters: Sequence[Tally]
     wake_chains: Sequence[WakeChain]
     backlog: Backlog | None

@@ -76,7 +76,7 @@ def test_one_batch_holds_the_covered_session_and_starts_the_others(incident, dri
     assert (held.reasons, driver.run(run.id).attempt) == ((HoldReason.BACKOFF,), 0)
     assert DELAY / 2 < held.until_in <= DELAY
     assert driver.store.wait_reasons.get_wait_details([run.id])[run.id].breaker.circuit.id == incident.circuit.id
-    assert [each.held_runs for each in driver.store.problems.read_facts(None).breakers] == [2]
+    assert [each.held.runs for each in driver.store.problems.read_facts(None).breakers] == [2]
     assert not driver.store.problems.read_facts("shop").breakers
     assert incident.advance() == []
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from oah.core.model.fleet.problem import HeldRuns
 from oah.core.policy.dispatch.breaker import add_failure
 from oah.core.policy.monitoring import problems
 from tests.support.samples.breakers import failure_of, session_value, worker_value
@@ -34,9 +35,45 @@ def ended(worker, runs, code=None, **fields):
     ],
 )
 def test_failures_name_one_culprit(endings, expected):
-    breakers = [problems.OpenBreaker(breaker=BREAKER, workspace="shop", held_runs=1)]
+    breakers = [problems.OpenBreaker(breaker=BREAKER, workspace="shop")]
     found = problems.find_failures(endings, breakers, WORKERS, lambda pool, code: [])
     assert [(each.kind, each.culprit) for each in found] == expected
+
+
+def test_incident_of_a_breaker_spans_its_reopenings_and_codes_and_shows_its_hold():
+    failed = [
+        problems.FailedRun(ended_at=at(second), code=code, is_closed=second == 1)
+        for second, code in ((1, KEY), (-600, KEY), (-1200, "provider_unavailable"), (-2400, "provider_quota"))
+    ]
+    held = HeldRuns(runs=24, since=at(0), until=at(1800))
+    incident = problems.OpenBreaker(breaker=BREAKER, workspace="shop", held=held, failed=failed)
+    found = problems.describe_breaker(incident, at(600))
+    assert (found.since, found.runs) == (at(-1200), 27)
+    assert [command.split()[5] for command in found.commands[1:]] == [KEY, "provider_unavailable"]
+    assert all(command.endswith("--since 2029-12-31T23:40:00Z --yes --wait") for command in found.commands[1:])
+    for words in ("3 run(s) failed (1 in closed", "up to 10 min", "ends in 20 min", "oah pause workspace shop"):
+        assert words in found.summary
+
+
+@pytest.mark.parametrize(
+    ("endings", "severity"),
+    [
+        ([ended("a", 5, KEY, workspace="shop")], "error"),
+        ([ended("a", 4, KEY, workspace="shop")], "warning"),
+        ([ended("a", 5, KEY, workspace="shop"), ended("a", 99)], "warning"),
+        ([ended("a", 5, KEY, workspace="lab")], "warning"),
+    ],
+)
+def test_cause_of_a_failing_pool_is_an_error(endings, severity):
+    found = problems.describe_breaker(problems.OpenBreaker(breaker=BREAKER, workspace="shop"), at(0))
+    assert problems.grade_failures(found, endings).severity == severity
+
+
+def test_quarantine_states_its_reason_and_requeues_nothing_unseen():
+    reasons = {"waiting_tool_manual_resume_required": 1}
+    found = problems.describe_quarantine(problems.Quarantine(workspace="shop", reasons=reasons, since=at(0)))
+    assert "a tool may already have acted" in found.summary and "kept losing" not in found.summary
+    assert found.commands[-1].endswith("--dry-run")
 
 
 def test_incident_of_a_pool_reaches_back_to_the_last_pause():
