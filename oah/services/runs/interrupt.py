@@ -11,6 +11,7 @@ import contextlib
 
 from oah.core.model.ids import EpochId
 from oah.core.model.runs.run import OnBusy, Run, RunStatus, StopReason
+from oah.core.model.sessions.backoff import is_held_for_retry
 from oah.core.model.sessions.session import HoldReason, Session
 from oah.errors import LeaseError, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
@@ -50,5 +51,4 @@ def _cancel_pending_retry(store: Store, broker: Broker, epoch: EpochId | None, n
 
 def _waits_for_retry(run: Run, session: Session) -> bool:
     """Return whether this run's retry is the cause of the session's backoff hold."""
-    due = session.holds[HoldReason.BACKOFF]
-    return run.status is RunStatus.QUEUED and run.failed_attempts > 0 and due is not None and run.due_at == due
+    return run.status is RunStatus.QUEUED and run.failed_attempts > 0 and is_held_for_retry(session.holds, run.due_at)

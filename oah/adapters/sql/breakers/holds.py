@@ -13,6 +13,7 @@ from oah.adapters.sql.breakers.rows import (
     IS_HELD,
     IS_OPEN,
     IS_PAUSED,
+    read_backoffs,
     read_breakers,
     update_breaker,
 )
@@ -20,10 +21,12 @@ from oah.adapters.sql.columns import now, to_us
 from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.transaction import Transaction, pick_columns
+from oah.adapters.sql.runs.transitions import clear_backoff
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers
 from oah.adapters.sql.schema.runs import ACTIVE, ELIGIBLE, QUEUED, runs, sessions
 from oah.core.model.dispatch.breaker import Breaker, CircuitKind
 from oah.core.model.ids import SessionId
+from oah.core.model.sessions.backoff import BreakerHold
 from oah.core.model.sessions.session import HoldReason, Session
 from oah.core.policy.dispatch import breaker as policy
 from oah.core.policy.dispatch.circuits import covers_session
@@ -98,15 +101,13 @@ def apply_breakers(transaction: Transaction) -> list[SessionId]:
 
 
 def lift_locked_holds(transaction: Transaction) -> None:
-    """Remove the breakers' holds from the locked sessions. A retry's hold has another end, and stays."""
+    """Remove the breakers' holds from the locked sessions. The hold of a retry or a sleep stays."""
     connection = transaction.connection
     ids = list(transaction.sessions)
-    states = transaction.hot.read_queue_states(ids)
+    for session_id, backoff in read_backoffs(transaction, ids).items():
+        if isinstance(backoff, BreakerHold):
+            clear_backoff(transaction, session_id)
     of_sessions = (breaker_holds.c.session_id.in_(ids), breaker_holds.c.held_until.is_not(None))
-    for row in connection.execute(select(breaker_holds).where(*of_sessions)).all():
-        holds = dict(states[row.session_id].holds)
-        if holds.pop(HoldReason.BACKOFF.value, None) == to_us(row.held_until):
-            transaction.hot.set_holds(row.session_id, holds)
     ended_at = case((IS_HELD, now()), else_=breaker_holds.c.held_until)
     connection.execute(update(breaker_holds).where(*of_sessions).values(held_at=ended_at, held_until=None))
 

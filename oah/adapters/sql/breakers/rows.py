@@ -10,11 +10,15 @@ from sqlalchemy import ColumnElement, Connection, case, exists, func, select, up
 
 from oah.adapters.sql.columns import MICROSECOND, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.db.rows import decode_holds
+from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers, pauses
 from oah.adapters.sql.schema.runs import sessions
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, Counting, Trying, Waiting
 from oah.core.model.dispatch.group import GroupKind
 from oah.core.model.fleet.problem import HeldRuns
+from oah.core.model.ids import SessionId
+from oah.core.model.sessions.backoff import Backoff, decode_backoff
 
 IS_OPEN = breakers.c.next_trial_at.is_not(None)
 IS_HELD = breaker_holds.c.held_until > select(now()).scalar_subquery()
@@ -59,6 +63,18 @@ def read_held_runs(connection: Connection, breaker_id: str) -> HeldRuns | None:
     since, until = connection.execute(query).one()
     count = count_held_runs(connection, breaker_id)
     return HeldRuns(runs=count, since=since, until=until) if count and since else None
+
+
+def read_backoffs(transaction: Transaction, session_ids: Collection[str]) -> dict[SessionId, Backoff]:
+    """Return the type of the `backoff` hold of each given session that has one. The sessions must be locked."""
+    states = transaction.hot.read_queue_states(sorted(session_ids))
+    held = {name: decode_holds(state.holds) for name, state in states.items() if state.holds}
+    if not held:
+        return {}
+    query = select(breaker_holds.c.session_id, breaker_holds.c.held_until).where(breaker_holds.c.session_id.in_(held))
+    ends = {row.session_id: row.held_until for row in transaction.connection.execute(query)}
+    decoded = {name: decode_backoff(holds, breaker_until=ends.get(name)) for name, holds in held.items()}
+    return {SessionId(name): backoff for name, backoff in decoded.items() if backoff is not None}
 
 
 def find_holding_breakers(connection: Connection, session_ids: Collection[str]) -> dict[str, Breaker]:

@@ -14,6 +14,7 @@ from typing import Any
 from sqlalchemy import Connection, Select, and_, bindparam, case, func, insert, or_, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.breakers.rows import read_backoffs
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import RUN_COLUMNS, run_from_row, session_from_row
@@ -30,7 +31,8 @@ from oah.adapters.sql.schema.runs import run_steps, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import ReadyClass, RecoveryState, Run, RunStatus, StartReason
-from oah.core.model.sessions.session import HoldReason, SessionState
+from oah.core.model.sessions.backoff import RetryHold
+from oah.core.model.sessions.session import SessionState
 from oah.core.policy.runs.continuation import CONTINUED_TURN, turn_key
 from oah.errors import Conflict, NotFound
 from oah.ports.store.maintenance.jobs import JobFence
@@ -100,9 +102,8 @@ def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], origin: 
     if not found:
         return []
     connection = transaction.connection
-    for session_id in {run.session_id for run in found}:
-        # A manual requeue skips the retry backoff. A backoff hold without an end belongs to a sleeping run.
-        if session_from_row(transaction.sessions[session_id]).holds.get(HoldReason.BACKOFF) is not None:
+    for session_id, backoff in read_backoffs(transaction, {run.session_id for run in found}).items():
+        if isinstance(backoff, RetryHold):  # A manual requeue skips the wait for a retry.
             transitions.clear_backoff(transaction, session_id)
     letters = mark_redriven(transaction, [run.id for run in found], by=origin.by)
     transaction.append_events(

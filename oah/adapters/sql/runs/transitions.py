@@ -13,13 +13,15 @@ from typing import Any
 
 from sqlalchemy import or_, select, update
 
-from oah.adapters.sql.columns import from_us, now
+from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.portable import UPDATE_RUN
+from oah.adapters.sql.db.rows import decode_holds
 from oah.adapters.sql.db.transaction import HotTransaction, NewEvent, Transaction
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import OrderMode, Run, RunStatus, StartReason, StopReason
+from oah.core.model.sessions.backoff import is_held_for_retry
 from oah.core.model.sessions.session import HoldReason, SessionState
 
 _NO_OWNER = dict.fromkeys(("worker_id", "claim_token"))
@@ -117,8 +119,8 @@ def clear_backoff_for_run(transaction: Transaction, run: Run) -> bool:
     """Remove the session's backoff hold if it is for this run's retry. Returns True if that removed the last hold."""
     if run.due_at is None or run.order_mode is not OrderMode.STRICT:
         return False
-    until_us = transaction.read_queue_state(run.session_id).holds.get(HoldReason.BACKOFF.value)
-    return until_us is not None and run.due_at == from_us(until_us) and clear_backoff(transaction, run.session_id)
+    holds = decode_holds(transaction.read_queue_state(run.session_id).holds)
+    return is_held_for_retry(holds, run.due_at) and clear_backoff(transaction, run.session_id)
 
 
 def clear_backoff(transaction: Transaction, session_id: SessionId) -> bool:

@@ -21,6 +21,7 @@ from oah.core.model.fleet.worker import WorkerReport, WorkerState, describe_pres
 from oah.core.model.ids import RunId
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.scaling.pods import NewWorkers
+from oah.core.model.sessions.backoff import SleepHold, decode_backoff
 from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.home import SessionHome
 from oah.core.policy.dispatch.circuits import describe_fault
@@ -202,9 +203,10 @@ def _check_run(view: View) -> WaitReason | None:
             data = {"until": view.due_at, "failed_attempts": view.failed_attempts}
             return WaitReason(WaitCode.RETRY_BACKOFF, f"retry scheduled for {until}", data)
         return WaitReason(WaitCode.DELAYED, f"delayed until {until}", {"until": view.due_at})
-    if view.breaker is not None and view.holds.keys() == {HoldReason.BACKOFF}:
+    sole_backoff = decode_backoff(view.holds) if len(view.holds) == 1 else None
+    if view.breaker is not None and sole_backoff is not None:
         return _build_breaker_reason(view.breaker, view.holds[HoldReason.BACKOFF])
-    behind_sleeper = view.before is not None and view.holds == {HoldReason.BACKOFF: None}
+    behind_sleeper = view.before is not None and isinstance(sole_backoff, SleepHold)
     if view.holds and not behind_sleeper:
         held = sorted(view.holds.items())
         text = ", ".join(f"{reason} until {end.isoformat()}" if end else str(reason) for reason, end in held)

@@ -287,3 +287,12 @@ def test_breaker_does_not_replace_a_pause(incident, driver):
     incident.queue("x")
     driver.store.sessions.hold_session("x", None, HoldReason.PAUSED, until_in=None)
     assert incident.claim("x")[0].reasons == (HoldReason.PAUSED,)
+
+
+def test_requeue_skips_only_the_hold_of_a_retry(incident, driver):
+    for name in "bc":
+        driver.submit(name)
+    assert isinstance(incident.claim("b")[0], SessionHeld)
+    driver.store.sessions.hold_session("c", None, HoldReason.BACKOFF, until_in=timedelta(hours=2))
+    driver.store.requeues.requeue_runs(["r0002", "r0003"], None, by="test")
+    assert [bool(driver.store.sessions.get_session(name, None).holds) for name in "bc"] == [True, False]
