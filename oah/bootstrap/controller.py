@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import timedelta
 
 from oah.bootstrap.fleet.duties import declare_fleet_duties
@@ -36,9 +37,10 @@ def build_controller(
     endpoint: ProbeConfig | None,
     jobs: JobQueue,
     jobs_on_demand: bool = False,
+    may_rest: bool = False,
 ) -> Sequence[Component]:
-    """Build the controller's components, including its job runners."""
-    rules = build_controller_config(resources.settings, resources.recovery_overrides())
+    """Build the controller's components, including its job runners. `may_rest` suits a server that is mostly idle."""
+    rules = replace(build_controller_config(resources.settings, resources.recovery_overrides()), may_rest=may_rest)
     context = ControllerContext(
         store=resources.store,
         broker=resources.broker,

@@ -14,6 +14,7 @@ from typing import Any
 
 from oah.controller.context import ControllerContext, ProbeConfig
 from oah.controller.queue_duties import RECOVERY, QueueDuties
+from oah.controller.rest import RESTING_DUTIES, Rest
 from oah.errors import EpochMismatch, OahError
 from oah.runtime.component import Component
 from oah.runtime.duties import Duty, DutyRunner, DutyThread
@@ -49,9 +50,15 @@ class _LeaderLoops:
             thread=RECOVERY,
             on_loss=lambda: context.telemetry.remove_gauge("oah_duty_delay_seconds"),
         )
-        self._duties = [*duties, measure_delays]
+        self._rest = Rest(context.store.activity, context.clock, on_work=self._wake_all)
+        self._duties = [*self._insert_work_check(duties), measure_delays]
         self._runners = {
-            thread: DutyRunner([each for each in self._duties if each.thread == thread], self.leadership, context.clock)
+            thread: DutyRunner(
+                [each for each in self._duties if each.thread == thread],
+                self.leadership,
+                context.clock,
+                rests=self._rests,
+            )
             for thread in dict.fromkeys(each.thread for each in self._duties)
         }
         self._loops = {thread: self._create_loop(thread) for thread in self._runners}
@@ -60,7 +67,24 @@ class _LeaderLoops:
         """Return the loops, followed by leader election so that they are running before leadership is gained."""
         return [*self._loops.values(), self.leadership]
 
+    def _insert_work_check(self, duties: Sequence[Duty]) -> list[Duty]:
+        """Look for work right after the prerequisites, so that recovery can act on it in the same pass."""
+        if not self._context.rules.may_rest:
+            return list(duties)
+        every = min(duty.every for duty in duties if duty.name in RESTING_DUTIES)
+        check = Duty("check_for_work", lambda _: self._rest.check(), every=every, thread=RECOVERY)
+        first = [duty for duty in duties if duty.is_prerequisite]
+        return [*first, check, *(duty for duty in duties if not duty.is_prerequisite)]
+
+    def _rests(self, duty: Duty) -> bool:
+        return self._rest.is_resting and duty.name in RESTING_DUTIES
+
+    def _wake_all(self) -> None:
+        for loop in self._loops.values():
+            loop.wake()
+
     def _on_gain(self) -> None:
+        self._rest.end()
         # An outage of a store is no reason for a new pause of recovery, because the clock readings have continued.
         if not self.leadership.was_cut_off:
             self._queue.clocks.begin()

@@ -25,6 +25,8 @@ log = logging.getLogger(__name__)
 
 Progress = Callable[[], bool]
 """Reports that a duty has finished a step, and returns whether this process is still the leader."""
+REST_PERIOD = timedelta(seconds=30)
+"""The period of a duty that rests because it has no work."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +89,7 @@ class _Schedule:
     expected_at: float
     next_run_at: float = 0.0
     failures: int = 0
+    rests_until: float = 0.0
 
 
 class DutyRunner:
@@ -95,11 +98,22 @@ class DutyRunner:
     The duties with the shortest period run in every pass, so their failure does not end it. Any other failing duty ends
     the pass and waits for its next period, which lets the later ones run.
 
+    While `rests` returns True for a duty, that duty runs only every `REST_PERIOD`. If all duties rest, so does the
+    thread, and the caller must wake it when their rest ends.
+
     Attributes:
         interval: The delay between passes.
     """
 
-    def __init__(self, duties: Sequence[Duty], leadership: Leadership, clock: Clock) -> None:
+    def __init__(
+        self,
+        duties: Sequence[Duty],
+        leadership: Leadership,
+        clock: Clock,
+        *,
+        rests: Callable[[Duty], bool] = lambda duty: False,
+    ) -> None:
+        self._rests = rests
         self.interval = min(duty.every for duty in duties)
         self._duties = tuple(duties)
         self._leadership = leadership
@@ -122,9 +136,7 @@ class DutyRunner:
         """Run one pass, and return the shortest delay that a duty requested."""
         failures: list[OahError] = []
         results: list[object] = []
-        for schedule in self._schedules:
-            if self._clock.monotonic() < schedule.next_run_at or not self._leadership.is_leader():
-                continue
+        for schedule in filter(self._is_due, self._schedules):
             try:
                 results.append(self._run(schedule))
             except OahError as error:
@@ -134,7 +146,22 @@ class DutyRunner:
                 failures.append(error)
         if failures:
             raise failures[0]
-        return min((each for each in results if isinstance(each, timedelta)), default=None)
+        delays = [each for each in results if isinstance(each, timedelta)]
+        return min(delays) if delays else self._measure_rest()
+
+    def _is_due(self, schedule: _Schedule) -> bool:
+        now = self._clock.monotonic()
+        if now < schedule.rests_until and self._rests(schedule.duty):
+            schedule.expected_at = schedule.rests_until
+            return False
+        return now >= schedule.next_run_at and self._leadership.is_leader()
+
+    def _measure_rest(self) -> timedelta | None:
+        """Return the time until the next pass if all duties rest."""
+        if not all(map(self._rests, self._duties)):
+            return None
+        seconds = min(schedule.rests_until for schedule in self._schedules) - self._clock.monotonic()
+        return max(timedelta(seconds=seconds), self.interval)
 
     def _run(self, schedule: _Schedule) -> object:
         duty = schedule.duty
@@ -155,6 +182,10 @@ class DutyRunner:
         delay = result if isinstance(result, timedelta) else duty.every
         schedule.failures = 0
         schedule.expected_at = self._clock.monotonic() + delay.total_seconds()
+        if not isinstance(result, timedelta):  # A duty that asks for its next pass gets it.
+            schedule.rests_until = self._clock.monotonic() + REST_PERIOD.total_seconds()
+            if self._rests(duty):
+                schedule.expected_at = max(schedule.expected_at, schedule.rests_until)
         return result
 
     def _contain(self, schedule: _Schedule, error: Exception) -> Unavailable:

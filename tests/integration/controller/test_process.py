@@ -3,6 +3,7 @@
 import json
 import urllib.error
 import urllib.request
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
@@ -142,6 +143,35 @@ def test_controller_rebuilds_dispatches_and_serves_status(
         "leader": "controller-a",
         "leads": True,
     }
+
+
+class PassCounter(NullTelemetry):
+    """Counts the passes of each loop."""
+
+    def __init__(self) -> None:
+        self.passes: Counter[str] = Counter()
+
+    def count(self, name: str, amount: float = 1, /, **labels: str) -> None:
+        if name == "oah_loop_passes_total":
+            self.passes[labels["loop"]] += 1
+
+
+def test_resting_duties_sleep_until_there_is_work(
+    make_world: MakeWorld, start_controller: StartController, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("oah.controller.rest.LINGER_SECONDS", 0.1)
+    monkeypatch.setattr("oah.runtime.duties.REST_PERIOD", timedelta(hours=1))
+    world, telemetry = make_world(second=SECOND), PassCounter()
+    start_controller(world, "controller-a", rules=replace(RULES, may_rest=True), telemetry=telemetry)
+
+    def relay_sleeps_while_recovery_runs() -> bool:
+        before = telemetry.passes.copy()
+        eventually(lambda: telemetry.passes["leader"] >= before["leader"] + 5)
+        return telemetry.passes["relay"] == before["relay"]
+
+    eventually(relay_sleeps_while_recovery_runs)
+    world.submit(world.sessions[0], enqueued=False)
+    eventually(lambda: _place(world) is Placement.READY, description="the run that nothing has announced is ready")
 
 
 class ExternalElection:

@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from oah.errors import Broken, EpochMismatch, Unavailable
-from oah.runtime.duties import Duty, DutyRunner, DutyThread
+from oah.runtime.duties import REST_PERIOD, Duty, DutyRunner, DutyThread
 from oah.runtime.leadership import Leadership
 from tests.support.clock import ManualClock
 
@@ -33,7 +33,9 @@ class Leader:
         self.leadership.campaign()
         self.work = work
         self.calls = []
-        self.runner = DutyRunner([self._declare(name, thread) for name in PERIODS], self.leadership, self.clock)
+        self.resting = set()
+        duties = [self._declare(name, thread) for name in PERIODS]
+        self.runner = DutyRunner(duties, self.leadership, self.clock, rests=lambda duty: duty.name in self.resting)
 
     def _declare(self, name, thread):
         def work(progress):
@@ -161,3 +163,31 @@ def test_only_a_leader_campaigns_without_a_store_and_for_one_lease(was_leader: b
     clock.seconds += seconds
     leadership.campaign()
     assert (leadership.is_leader(), leadership.was_cut_off) == (leads, not leads)
+
+
+def test_resting_duty_runs_once_in_each_rest_period_and_is_not_late():
+    leader = Leader()
+    leader.run()
+    leader.resting = {"sweep"}
+    calls = [name for _ in range(60) for name in leader.run(after=1)]
+    assert (calls.count("sweep"), calls.count("epoch")) == (2, 60)
+    leader.run(after=10)
+    assert leader.delay("sweep") == 0
+    leader.resting = set()
+    assert "sweep" in leader.run()
+
+
+def test_thread_sleeps_only_if_all_its_duties_rest():
+    leader = Leader()
+    leader.resting = {"sweep"}
+    assert leader.runner() is None
+    leader.resting = set(PERIODS)
+    leader.wait(10)
+    assert leader.runner() == REST_PERIOD - 10 * SECOND
+
+
+def test_resting_duty_that_has_more_to_do_continues():
+    leader = Leader(sweep=lambda _: timedelta(0))
+    leader.resting = set(PERIODS)
+    leader.run()
+    assert leader.run() == ["sweep"]

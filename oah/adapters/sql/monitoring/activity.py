@@ -4,14 +4,32 @@ from __future__ import annotations
 
 from collections import Counter
 from datetime import timedelta
+from functools import cache
 
-from sqlalchemy import BigInteger, ColumnElement, Connection, cast, extract, func, select, text
+from sqlalchemy import (
+    BigInteger,
+    ColumnElement,
+    Connection,
+    Select,
+    bindparam,
+    cast,
+    exists,
+    extract,
+    func,
+    literal_column,
+    or_,
+    select,
+    text,
+)
 
-from oah.adapters.sql.columns import MICROSECOND, from_us, now, to_us
+from oah.adapters.sql.columns import MICROSECOND, from_us, now, now_plus_us, to_us
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.monitoring.work_health import count_unsaved_sessions, read_work_health
 from oah.adapters.sql.runs.listing import UNFINISHED, in_workspace
-from oah.adapters.sql.schema.runs import ENDED, runs
+from oah.adapters.sql.schema.fleet import FIRING, OPEN_ROLLOUT, breakers, rollouts, schedules
+from oah.adapters.sql.schema.maintenance import OPEN_JOB, PENDING, jobs, webhook_deliveries
+from oah.adapters.sql.schema.messaging import DELAYED, LIVE, UNSETTLED, agent_messages, mailboxes, messages
+from oah.adapters.sql.schema.runs import ACTIVE, ENDED, HAS_PENDING_MAIL, QUEUED, runs, sessions
 from oah.core.model.ids import WorkspaceId
 from oah.ports.store.monitoring.activity import Activity, ActivityBucket, WorkHealth
 
@@ -31,6 +49,12 @@ class ActivityRepository(Repository):
             finished = _read_buckets(connection, workspace_id, interval // MICROSECOND, buckets)
         return Activity(counts["queued"], counts["running"], counts["waiting_tool"], finished)
 
+    def has_work(self, *, within: timedelta) -> bool:
+        """See ports.store.activity.ActivityStore."""
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            return bool(connection.scalar(select_has_work(), {"within": within // MICROSECOND}))
+
     def count_unsaved_sessions(self) -> int:
         """See ports.store.activity.ActivityStore."""
         with self._database.read() as connection:
@@ -41,6 +65,27 @@ class ActivityRepository(Repository):
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             return read_work_health(connection, workspace_id)
+
+
+@cache
+def select_has_work() -> Select[bool]:
+    """Build the query of `has_work`. Each condition matches a partial index, or a table with few rows."""
+    soon = select(now_plus_us(bindparam("within", type_=BigInteger))).scalar_subquery()
+    kinds = (
+        (runs, text(QUEUED)),
+        (runs, text(ACTIVE)),
+        (sessions, text(HAS_PENDING_MAIL)),
+        (messages, text(LIVE)),
+        (messages, text(DELAYED)),
+        (agent_messages, text(UNSETTLED)),
+        (mailboxes, mailboxes.c.expires_at <= soon),
+        (jobs, text(OPEN_JOB)),
+        (webhook_deliveries, text(PENDING)),
+        (rollouts, text(OPEN_ROLLOUT)),
+        (breakers, breakers.c.next_trial_at.is_not(None)),
+        (schedules, text(FIRING) & (schedules.c.next_at <= soon)),
+    )
+    return select(or_(*(exists(select(literal_column("1")).select_from(table).where(each)) for table, each in kinds)))
 
 
 def _read_buckets(

@@ -58,6 +58,13 @@ class ActivityStore(Protocol):
         """Summarize the latest `buckets` intervals of one workspace or of all."""
         ...
 
+    def has_work(self, *, within: timedelta) -> bool:
+        """Return whether anything is unfinished or falls due `within` this time. The cost is a few index probes.
+
+        That covers runs, messages, jobs, webhook deliveries, rollouts, breakers, schedules and the expiry of mailboxes.
+        """
+        ...
+
     def count_unsaved_sessions(self) -> int:
         """Count the open sessions whose last snapshot or checkpoint has failed. This reads every session."""
         ...
