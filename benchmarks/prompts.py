@@ -24,7 +24,7 @@ from typing import NamedTuple
 import pexpect
 import psutil
 
-from benchmarks.deployment import seconds
+from benchmarks.deployment import seconds, wait_until
 from benchmarks.previous_release import PROJECT, previous_source
 from benchmarks.report import Report, describe_machine, progress, table
 from oah.adapters.mock_model import mock_model
@@ -35,7 +35,13 @@ from tests.support.samples.git_repos import create_repository
 
 OAH = Path(sys.executable).with_name("oah")
 PROMPT = "Add a --verbose flag"
-KINDS = ("First prompt in a project", "Follow-up with `-c`", "New conversation")
+KINDS = (
+    "The day's first prompt",
+    "Follow-up with `-c`",
+    "New conversation",
+    "After the server has stopped",
+    "First prompt in a second project",
+)
 _PR_SET_CHILD_SUBREAPER = 36
 _QUIET_CORES = 0.25
 
@@ -57,10 +63,11 @@ class Release:
 
 @dataclass(frozen=True)
 class Sample:
-    """The cost of each kind of prompt in one project, and the memory of its server with one agent."""
+    """The cost of each kind of prompt in one project, and the memory with one agent and with no server."""
 
     costs: Sequence[Cost]
     megabytes: float
+    preloader_megabytes: float
 
 
 def read_cpu() -> float:
@@ -98,8 +105,10 @@ def measure_cost(action: Callable[[], object]) -> Cost:
 
 
 def type_prompt(command: Sequence[str], project: Path, env: Mapping[str, str]) -> None:
-    """Run a command as the foreground job of a terminal."""
-    with pexpect.spawn(command[0], list(command[1:]), cwd=project, env=env, timeout=300) as terminal:
+    """Run a command as the foreground job of a shell in a terminal."""
+    with pexpect.spawn(
+        "/bin/bash", ["-mc", '"$@"; exit', "bash", *command], cwd=project, env=env, timeout=300
+    ) as terminal:
         output = terminal.read()
         terminal.ptyproc.delayafterclose = 0
         if terminal.wait():
@@ -107,22 +116,46 @@ def type_prompt(command: Sequence[str], project: Path, env: Mapping[str, str]) -
 
 
 def measure_project(release: Release, variables: Mapping[str, str]) -> Sample:
-    """Send the README's prompts in a new project of a new user."""
+    """Send the README's prompts in two new projects of a new user."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
         project = create_repository(Path(home, "project"), {"a": b""})
+        second = create_repository(Path(home, "second"), {"a": b""})
         env = {**variables, **release.env, "HOME": home, "OAH_API_PORT": str(free_port())}
 
-        def send(*options: str) -> Cost:
+        def send(*options: str, cwd: Path = project) -> Cost:
             wait_until_quiet()
-            return measure_cost(partial(type_prompt, [str(release.command), "exec", *options, PROMPT], project, env))
+            return measure_cost(partial(type_prompt, [str(release.command), "exec", *options, PROMPT], cwd, env))
 
         try:
             first = send()
             follow_up = _median([send("-c") for _ in range(3)])
             megabytes = read_megabytes()
-            return Sample([first, follow_up, send()], megabytes)
+            new_conversation = send()
+            stop_server(project)
+            preloader_megabytes = read_megabytes()
+            return Sample(
+                [first, follow_up, new_conversation, send(), send(cwd=second)], megabytes, preloader_megabytes
+            )
         finally:
-            subprocess.run([release.command, "down"], cwd=project, env=env, capture_output=True, check=True)
+            for each in (project, second):
+                subprocess.run([release.command, "down"], cwd=each, env=env, capture_output=True, check=True)
+
+
+def stop_server(project: Path) -> None:
+    """End a project's server as five idle minutes would, and wait for its processes. `oah down` would end more."""
+    command = f"oah.cli.supervisor.private_main {project}"
+    for process in psutil.Process().children(recursive=True):
+        with suppress(psutil.NoSuchProcess):
+            if " ".join(process.cmdline()).endswith(command):
+                process.terminate()
+                wait_until(partial(_has_exited, process))
+    wait_until_quiet()
+
+
+def _has_exited(process: psutil.Process) -> bool:
+    with suppress(psutil.NoSuchProcess):
+        return bool(process.status() == psutil.STATUS_ZOMBIE)
+    return True
 
 
 def measure_alone(variables: Mapping[str, str]) -> Cost:
@@ -182,8 +215,13 @@ def _build_report(current: Sequence[Sample], previous: Sequence[Sample], alone: 
         for name, new, old in zip(("elapsed s", "CPU s"), cost, earlier, strict=True)
     ]
     compared.append(["Server with one agent, MB", memory, memory_before, _ratio(memory, memory_before)])
+    preloader = statistics.median(sample.preloader_megabytes for sample in current)
+    sizes = (
+        f"The server, one idle agent and the preloader take {memory:.0f} MB (PSS). "
+        f"The preloader alone takes {preloader:.0f} MB."
+    )
     return Report(
-        f"{table(header, rows)}\n\nThe server with one idle agent takes {memory:.0f} MB (PSS).\n\n{machine}",
+        f"{table(header, rows)}\n\n{sizes}\n\n{machine}",
         comparison=table(["Measure", "OAH", f"OAH {PREVIOUS}", "Ratio"], compared),
     )
 

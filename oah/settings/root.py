@@ -145,6 +145,8 @@ class Settings(BaseSettings, Section):
     """
     embedded_workers: int = Field(default=1, ge=0)
     """Number of workers inside `oah-api`. Ignored with `--api-only`."""
+    preload: bool = True
+    """Whether a typed `oah exec` may use and leave a process from which private servers start faster."""
     prices: dict[str, PriceSettings] = Field(default_factory=dict)
     """Prices or aliases of model names for the workers, as a JSON object or a `[prices]` table."""
     worker: WorkerSettings = WorkerSettings()

@@ -1,23 +1,17 @@
-"""Fork server behind `oah.testing.nursery`, started as `python -m oah.testing.forker FD`.
+"""The process behind `oah.testing.nursery`, started as `python -m oah.testing.forker FD`.
 
-It preloads OAH's modules, forks for each request on the socket FD, and exits when the socket closes. It does no other
-work, because forking is safe only with a single thread and no other open resources.
+It preloads the modules of all of OAH's processes. It then forks for each connection that arrives as a descriptor on the
+socket FD, and exits when that socket closes.
 """
 
 from __future__ import annotations
 
-import contextlib
-import gc
-import importlib
-import os
 import socket
 import sys
-from collections.abc import Sequence
-from typing import Any
 
-from oah.adapters.agents.profiles import read_catalogue
 from oah.cli import child
-from oah.testing.nursery import receive, send
+from oah.cli.preloader.fork_server import ForkServer, become, preload
+from oah.cli.preloader.messages import receive
 
 WARM = (
     "oah.cli.main",
@@ -30,69 +24,24 @@ WARM = (
     "oah.bootstrap.worker",
     "oah.adapters.rq.queue",
 )
-LATER = (
-    "alembic.command",
-    "anyio._backends._asyncio",
-    "encodings.ascii",
-    "encodings.idna",
-    "stringprep",
-    "uvicorn.lifespan.on",
-    "uvicorn.loops.auto",
-    "uvicorn.protocols.http.auto",
-    "uvicorn.protocols.websockets.websockets_sansio_impl",
-)
-"""Modules that are normally imported lazily but that most processes need soon after starting."""
 
 
-def serve(channel: socket.socket) -> tuple[dict[str, Any], list[int]] | None:
-    """Handle requests until the socket closes, then return None.
-
-    In a forked child, return its request and descriptors.
-    """
-    while (received := receive(channel)) is not None:
-        message, descriptors = received
-        if "reap" in message:
-            _, status = os.waitpid(message["reap"], 0)
-            send(channel, {"code": os.waitstatus_to_exitcode(status)})
-            continue
-        pid = os.fork()
-        if pid == 0:
-            channel.close()
-            return message, descriptors
-        for each in descriptors:
-            os.close(each)
-        send(channel, {"pid": pid})
-    return None
-
-
-def become(message: dict[str, Any], descriptors: Sequence[int]) -> None:
-    """Give a forked child its own Unix session, output, working directory, environment and arguments."""
-    output, lifeline = descriptors
-    os.setsid()
-    os.dup2(output, 1)
-    os.dup2(output, 2)
-    os.close(output)
-    os.chdir(message["cwd"])
-    os.environ.clear()
-    os.environ.update(message["env"])
-    sys.argv = [child.__file__, str(lifeline), *message["words"]]
-    gc.enable()
+def _accept(channel: socket.socket) -> socket.socket | None:
+    _, descriptors, _, _ = socket.recv_fds(channel, 1, 1)
+    return socket.socket(fileno=descriptors[0]) if descriptors else None
 
 
 def main() -> None:
     """Preload modules and serve fork requests. Each child runs `oah.cli.child`."""
-    gc.disable()
-    for name in WARM:
-        importlib.import_module(name)
-    for name in LATER:
-        with contextlib.suppress(ImportError):  # availability depends on the platform and version
-            importlib.import_module(name)
-    read_catalogue()  # This caches the built-in profiles.
-    gc.freeze()
-    request = serve(socket.socket(fileno=int(sys.argv[1])))
-    if request is not None:
-        become(*request)
-        child.main()
+    preload(WARM)
+    channel = socket.socket(fileno=int(sys.argv[1]))
+    connection = ForkServer(channel, lambda: _accept(channel)).serve()
+    if connection is None or (received := receive(connection)) is None:
+        return
+    request, (output, lifeline) = received
+    become(connection, request, {1: output, 2: output})
+    sys.argv = [child.__file__, str(lifeline), *request["words"]]
+    child.main()
 
 
 if __name__ == "__main__":

@@ -73,7 +73,9 @@ def test_every_third_party_library_has_import_contract() -> None:
 
 
 # Modules allowed to import dynamically, with the reason.
-BY_NAME = {"oah/testing/forker.py": "a warm process has what others need at once or soon, and uses nothing of it"}
+BY_NAME = {
+    "oah/cli/preloader/fork_server.py": "a warm process has what others need at once or soon, and uses nothing of it"
+}
 
 
 def test_imports_are_absolute_and_static() -> None:

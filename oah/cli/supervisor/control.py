@@ -85,7 +85,7 @@ class Channel:
 
 
 @contextmanager
-def _short_path(data_dir: Path) -> Iterator[str]:
+def short_path(data_dir: Path) -> Iterator[str]:
     """Yield a name for the directory that fits a socket address."""
     descriptor = os.open(data_dir, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -105,7 +105,7 @@ def listen(data_dir: Path) -> tuple[socket.socket, str]:
     listener = socket.socket(socket.AF_UNIX)
     token = secrets.token_hex(32)
     try:
-        with _short_path(data_dir) as directory:
+        with short_path(data_dir) as directory:
             new = Path(directory, f"supervisor.{secrets.token_hex(4)}")
             listener.bind(str(new))
             new.chmod(0o600)
@@ -252,7 +252,7 @@ def request_caller_keys(data_dir: Path, session_id: str) -> CallerKeys | None:
 
 def _connect(connection: socket.socket, data_dir: Path) -> bool:
     """Return whether a supervisor of this user has accepted the connection."""
-    with suppress(OSError), _short_path(data_dir) as directory:
+    with suppress(OSError), short_path(data_dir) as directory:
         connection.settimeout(_REPLY_SECONDS)
         connection.connect(f"{directory}/{SOCKET_FILE}")
         return is_own(connection)

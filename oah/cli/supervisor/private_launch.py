@@ -12,6 +12,7 @@ import hashlib
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -26,9 +27,10 @@ from oah.cli.supervisor.stack import EMBEDDED_URL, StackPlan, describe_exit
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import Unavailable
 from oah.runtime.credentials import credentials_path
-from oah.runtime.project_data import INSIDE, find_project
+from oah.runtime.project_data import INSIDE, find_project, state_directory
 
 if TYPE_CHECKING:
+    from oah.cli.preloader.fork import ForkHandle
     from oah.settings import Settings
 
 _SYSTEM = re.compile(
@@ -63,19 +65,46 @@ def compute_fingerprint(data_dir: Path) -> str:
 class ServerProcess:
     """The process for a new server. It loads its libraries at once, while the command still prepares the data.
 
-    At the end of the `with` block, it is stopped unless it has become ready.
+    With `preload`, it is a fork of the user's preloader if possible, and otherwise leaves a preloader behind. At the
+    end of the `with` block, it is stopped unless it has become ready.
     """
 
-    def __init__(self) -> None:
-        self._connection, theirs = socket.socketpair()
+    def __init__(self, *, preload: bool = False) -> None:
         self._is_ready = False
+        self._process: subprocess.Popen[bytes] | ForkHandle
+        self.is_fork = preload and self._fork()
+        self._may_leave_preloader = preload and not self.is_fork
+        if not self.is_fork:
+            self._spawn()
+
+    def _fork(self) -> bool:
+        from oah.cli.preloader.link import fork_server
+
+        self._connection, theirs = socket.socketpair()
+        with theirs:
+            fork = fork_server(theirs.fileno(), _list_system_variables())
+        if fork is None:
+            self._connection.close()
+            return False
+        self._process = fork
+        return True
+
+    def _spawn(self) -> None:
+        env = _list_system_variables()
+        arguments = [os.getcwd()]  # for `ps`
+        if self._may_leave_preloader:
+            from oah.cli.preloader.title import PADDING
+
+            arguments = ["--preload", PADDING]
+            env["XDG_STATE_HOME"] = str(state_directory().parent)  # The preloader's socket is there.
+        self._connection, theirs = socket.socketpair()
         with theirs:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", "oah.cli.supervisor.private_main", os.getcwd()],  # The last is for `ps`.
+                [sys.executable, "-P", "-m", "oah.cli.supervisor.private_main", *arguments],
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
-                env={name: value for name, value in os.environ.items() if _SYSTEM.fullmatch(name)},
+                env=env,
                 start_new_session=True,
             )
 
@@ -87,7 +116,7 @@ class ServerProcess:
             threading.Thread(target=self._process.wait, name="reaper", daemon=True).start()
             return
         self._connection.close()
-        self._process.terminate()
+        self._process.send_signal(signal.SIGTERM)
         self._process.wait()
 
     def start(self, settings: Settings, *, port: int, with_worker: bool) -> None:
@@ -98,6 +127,8 @@ class ServerProcess:
             "with_worker": with_worker,
         }
         with suppress(OSError):
+            if self._may_leave_preloader:
+                self._connection.sendall(b"1" if settings.preload else b"0")
             self._connection.sendall(json.dumps(config).encode() + b"\n")
 
     def wait_ready(self) -> SupervisorLink:
@@ -106,11 +137,15 @@ class ServerProcess:
             with suppress(subprocess.TimeoutExpired):
                 self._process.wait(5)
             raise Unavailable(
-                f"the private server did not become ready ({describe_exit(self._process.returncode)})",
+                f"the private server did not become ready ({describe_exit(self._process.poll())})",
                 hint="see exec-1.log in the directory that `oah data path` prints",
             )
         self._is_ready = True
         return link
+
+
+def _list_system_variables() -> dict[str, str]:
+    return {name: value for name, value in os.environ.items() if _SYSTEM.fullmatch(name)}
 
 
 def _list_settings(settings: Settings, port: int) -> dict[str, str]:

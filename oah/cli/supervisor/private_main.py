@@ -1,6 +1,7 @@
 """The process of a private server. See `oah.cli.supervisor.private_launch`.
 
-Standard input is the connection to the command that has started it.
+Standard input is the connection to the command that has started it. With `--preload`, the process may leave the
+preloader behind.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import socket
+import sys
 import traceback
 from contextlib import suppress
 
@@ -17,6 +19,8 @@ from oah.runtime.gc_tuning import pause_gc
 
 def main() -> None:
     """Run the server. A failure to start is sent to the command."""
+    if sys.argv[1:2] == ["--preload"]:
+        _preload()
     connection = socket.socket(fileno=os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     code = 0
@@ -33,6 +37,15 @@ def main() -> None:
             connection.sendall(json.dumps(reply).encode() + b"\n")
         code = 1
     os._exit(code)  # A command waits for the exit, and freeing all modules takes long.
+
+
+def _preload() -> None:
+    from oah.cli.preloader.process import leave_preloader
+    from oah.cli.preloader.title import set_title
+
+    leave_preloader()  # Each fork of the preloader continues here too.
+    with suppress(OSError):
+        set_title(f"{sys.executable} -P -m oah.cli.supervisor.private_main {os.getcwd()}")
 
 
 if __name__ == "__main__":

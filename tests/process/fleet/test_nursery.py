@@ -77,8 +77,8 @@ def test_child_has_own_session_and_descriptors(nursery: Nursery, short_tmp: Path
         assert os.readlink(f"/proc/{pid}/cwd") == str(short_tmp)
         assert os.readlink(f"/proc/{pid}/fd/0") == os.devnull
         assert os.readlink(f"/proc/{pid}/fd/1") == os.readlink(f"/proc/{pid}/fd/2")
-        # The nursery retains no child descriptors.
-        assert descriptors(nursery.pid) == 4
+        # Of a child's descriptors, the nursery retains only the connection for its exit code.
+        eventually(lambda: descriptors(nursery.pid) == 4 + 1)
         assert life.process.poll() is None
         with pytest.raises(subprocess.TimeoutExpired):
             life.process.wait(0.01)

@@ -10,6 +10,7 @@ from oah.cli.commands.start.private_server import report_nearby_project
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.data.placement import find_private_data_dir
 from oah.cli.data.users import stop_servers
+from oah.cli.preloader.link import stop_preloader
 
 
 @click.command()
@@ -18,11 +19,13 @@ def down(connection: Connection, /) -> None:
     """Stop this project's local servers.
 
     These are `oah up` and the private servers that `oah exec` has left. A private server first lets running commands
-    finish, and returns detached runs to their queues. Sessions and results are kept.
+    finish, and returns detached runs to their queues. Sessions and results are kept. The preloader, which lets the
+    servers of all projects start faster, also ends.
     """
     data_dir = find_private_data_dir()
     announce = partial(click.echo, err=True)
     stopped = [stop_servers(each, announce) for each in dict.fromkeys((connection.data_dir, data_dir))]
+    stop_preloader()
     if not any(stopped):
         click.echo(f"found no server to stop in {data_dir}", err=True)
         report_nearby_project()

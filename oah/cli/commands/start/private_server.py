@@ -10,7 +10,7 @@ import os
 import re
 import threading
 from collections.abc import Callable
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -135,6 +135,11 @@ def is_in_scripted_terminal() -> bool:
     return False
 
 
+def may_preload() -> bool:
+    """Return whether this command may use the preloader and leave it behind. A script must leave no such process."""
+    return leads_terminal() and not is_in_scripted_terminal()
+
+
 class PrivateHost:
     """A command's use of a private server. `cleanup` ends it.
 
@@ -248,8 +253,11 @@ class PrivateHost:
             click.echo(f"starting a private server with its data in {self.data_dir}; {lifetime}", err=True)
         else:
             click.echo(f"starting a private server for this command, with its data in {self.data_dir}", err=True)
-        with nullcontext(loading) if loading else ServerProcess() as server:
+        with ExitStack() as launch:
+            server = loading or launch.enter_context(ServerProcess(preload=stay and may_preload()))
             settings = self._load_settings()
+            if server.is_fork and not settings.preload:  # The process had to start before the settings were loaded.
+                server = launch.enter_context(ServerProcess())
             _validate_secrets_key(settings)
             server.start(settings, port=free_port(), with_worker=with_worker)
             if with_worker or stay:

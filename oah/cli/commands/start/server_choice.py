@@ -7,7 +7,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oah.cli.commands.start.private_server import PrivateHost, finds_server, has_private_data, leads_terminal
+from oah.cli.commands.start.private_server import (
+    PrivateHost,
+    finds_server,
+    has_private_data,
+    leads_terminal,
+    may_preload,
+)
 from oah.cli.connection import Connection, is_inside_run
 from oah.cli.supervisor.private_launch import ServerProcess
 from oah.runtime.credentials import credentials_path
@@ -25,7 +31,8 @@ def choose_server(connection: Connection, cleanup: ExitStack, *, continues: bool
     """
     host = None if connection.url_is_given or is_inside_run() else PrivateHost.find_running(cleanup)
     with ExitStack() as launch:
-        process = launch.enter_context(ServerProcess()) if host is None and _may_need_server(connection) else None
+        may_start = host is None and _may_need_server(connection)
+        process = launch.enter_context(ServerProcess(preload=may_preload())) if may_start else None
         # These take half a second, in which the server's process loads its own modules.
         from oah.cli.commands.start.continuation import describe_missing_conversation
         from oah.cli.commands.start.exec_server import PrivateServer, connect_to_server

@@ -148,6 +148,15 @@ def find_mechanism(uid: int | None, gid: int | None) -> Mechanism | None:
     return next((each for each, applies in candidates.items() if applies and _works(each, uid, gid)), None)
 
 
+def remember_namespaces() -> None:
+    """Probe the sandbox once for all forks of this process. A fork repeats each probe that has failed here."""
+    mechanism = find_mechanism(None, None)
+    if mechanism in (None, "Landlock"):
+        _works.cache_clear()
+    elif not can_nest_sandbox(mechanism, None, None):
+        can_nest_sandbox.cache_clear()
+
+
 @functools.cache
 def _works(mechanism: Mechanism, uid: int | None, gid: int | None) -> bool:
     """Try the mechanism, because seccomp, AppArmor and sysctls can each forbid what the kernel supports."""

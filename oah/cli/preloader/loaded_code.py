@@ -1,0 +1,51 @@
+"""Tell whether the code in this process is still the code on disk."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+
+import oah
+
+
+class LoadedCode:
+    """The files of OAH, of the interpreter and of the modules that are loaded now.
+
+    An upgrade, a new package or an edit in a checkout changes one of them.
+    """
+
+    def __init__(self) -> None:
+        self._package = os.path.dirname(oah.__file__)
+        files = (vars(module).get("__file__") for module in list(sys.modules.values()) if hasattr(module, "__dict__"))
+        libraries = [each for each in files if isinstance(each, str) and not each.startswith(f"{self._package}/")]
+        self._others = [sys.executable, *libraries, *(each for each in sys.path if each.endswith("-packages"))]
+        self._stamps = self._read_stamps()
+
+    def has_changed_since(self, time_ns: int) -> bool:
+        """Return whether a file has changed since a time of the system clock, such as the start of the imports."""
+        return any(stamp >= time_ns for stamp in self._stamps.values())
+
+    def is_current(self) -> bool:
+        """Return whether no file has been changed, added or removed."""
+        return self._read_stamps() == self._stamps
+
+    def is_installed(self) -> bool:
+        """Return whether OAH and its interpreter still exist."""
+        return os.path.exists(oah.__file__) and os.path.exists(sys.executable)
+
+    def _read_stamps(self) -> dict[str, int]:
+        return {path: _read_stamp(path) for path in (*self._others, *self._list_own_files())}
+
+    def _list_own_files(self) -> Iterator[str]:
+        for directory, children, names in os.walk(self._package):
+            children[:] = [each for each in children if each != "__pycache__"]
+            yield from (f"{directory}/{name}" for name in names)
+
+
+def _read_stamp(path: str) -> int:
+    """Return the change time, which an installer cannot preserve. It is 0 for a missing file."""
+    try:
+        return os.stat(path).st_ctime_ns
+    except OSError:
+        return 0
