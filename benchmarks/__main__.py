@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from benchmarks import (
+    agent_turns,
     changes,
     checkpoints,
     compare,
@@ -22,6 +23,7 @@ from benchmarks import (
 from benchmarks.report import publish
 
 BENCHMARKS = {
+    "agent-turns": agent_turns.measure,
     "changes": changes.measure,
     "checkpoints": checkpoints.measure,
     "compare": compare.measure,

@@ -15,7 +15,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks.workload import BATCH_SIZE, PAYLOAD
-from benchmarks.world import BenchmarkEnv, benchmark_env, cpu_seconds
+from benchmarks.world import OAH, BenchmarkEnv, benchmark_env, cpu_seconds
 from oah.cli.supervisor.stack import free_port, key_path
 from oah.client import Client
 from oah.core.documents import ListedRun
@@ -38,11 +38,13 @@ class Deployment:
     pids: dict[str, int]
 
     @contextmanager
-    def worker(self, slots: int, agent: str = "noop", **settings: str) -> Iterator[psutil.Process]:
-        """Run one worker that serves `agent`."""
+    def worker(
+        self, slots: int, agent: str = "noop", program: Sequence[str] = OAH, **settings: str
+    ) -> Iterator[psutil.Process]:
+        """Run one worker that serves `agent`. `program` can wrap the command `oah`."""
         name = f"bench-{len(self.env.processes)}"
-        options = ("--slots", str(slots), "--name", name)
-        process = self.env.start("worker", "run", *options, OAH_WORKER__PROFILES=f'["{agent}"]', **settings)
+        words = ("worker", "run", "--slots", str(slots), "--name", name)
+        process = self.env.start_program(program, words, {"OAH_WORKER__PROFILES": f'["{agent}"]', **settings})
         wait_until(lambda: any(worker["name"] == name for worker in self.client.workers()))
         self.pids["Worker"] = process.pid
         yield psutil.Process(process.pid)

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -45,6 +45,8 @@ full_page_writes = on
 shared_buffers = 512MB
 log_min_messages = fatal
 """
+PROJECT = Path(__file__).parents[1]
+OAH = (str(Path(sys.executable).parent / "oah"),)
 LANE = Lane("default", "noop")
 
 
@@ -70,6 +72,12 @@ class BenchmarkEnv:
 
     def start(self, *words: str, **env: str) -> subprocess.Popen[bytes]:
         """Start `oah WORDS` against these servers, logging to `directory`."""
+        return self.start_program(OAH, words, env)
+
+    def start_program(
+        self, program: Sequence[str], words: Sequence[str], env: Mapping[str, str]
+    ) -> subprocess.Popen[bytes]:
+        """Start a program that takes the arguments of `oah`, as `start` does."""
         log = (self.directory / f"{words[0]}-{len(self.processes)}.log").open("wb")
         settings = {
             "OAH_DATABASE_URL": self.database,
@@ -78,12 +86,12 @@ class BenchmarkEnv:
             "OAH_WORKER__PORT": "0",
             "OAH_CONTROLLER__PORT": "0",
             "OAH_AUTH": "off",
-            **({} if self.source is None else {"PYTHONPATH": str(self.source)}),
+            "PYTHONPATH": os.pathsep.join(str(each) for each in (self.source, PROJECT) if each),
             **env,
         }
         clean = {name: value for name, value in os.environ.items() if not name.startswith("OAH_")}
         process = subprocess.Popen(
-            [str(Path(sys.executable).parent / "oah"), *words],
+            [*program, *words],
             env={**clean, **settings},
             stdin=subprocess.DEVNULL,
             stdout=log,

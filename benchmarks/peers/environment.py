@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 import venv
+from collections.abc import Iterable
 from pathlib import Path
 
 from benchmarks.workload import BATCH_SIZE, PAYLOAD
@@ -29,6 +30,15 @@ class Peers:
         self._directory = cache / "oah-bench" / hashlib.sha256(pins).hexdigest()[:12]
         self._python = self._directory / "bin" / "python"
 
+    def install_python_queues(self) -> None:
+        """Install the pinned packages from PyPI, unless they are cached."""
+        stamp = self._directory / "installed-from-pypi"
+        if stamp.exists():
+            return
+        venv.create(self._directory, clear=True, symlinks=True)
+        self._run(sys.executable, "-m", "pip", "--python", self._python, "install", "-qq", "-r", REQUIREMENTS)
+        stamp.touch()
+
     def install(self) -> None:
         """Install the pinned packages from PyPI and npm, unless they are cached."""
         stamp = self._directory / "installed"
@@ -36,18 +46,25 @@ class Peers:
             return
         if shutil.which("npm") is None:
             raise SystemExit("BullMQ needs Node.js and npm on the PATH")
-        venv.create(self._directory, clear=True, symlinks=True)
-        self._run(sys.executable, "-m", "pip", "--python", self._python, "install", "-qq", "-r", REQUIREMENTS)
+        self.install_python_queues()
         shutil.copy(PACKAGE, self._directory)
         self._run("npm", "install", "--prefix", self._directory, "--no-audit", "--no-fund", "--ignore-scripts")
         stamp.touch()
 
-    def describe(self) -> str:
-        """Return the names and versions of the queues."""
+    def list_versions(self, names: Iterable[str]) -> str:
+        """Return the names of queues with their versions."""
         pins = dict(line.split("==") for line in REQUIREMENTS.read_text().split())
         pins |= json.loads(PACKAGE.read_text())["dependencies"]
-        queues = ", ".join(f"{name} {pins[name.lower()]}" for name in ("Procrastinate", "PgQueuer", "BullMQ"))
+        return ", ".join(f"{name} {pins[name.lower()]}" for name in names)
+
+    def describe(self) -> str:
+        """Return the names and versions of the queues that run no-op jobs."""
+        queues = self.list_versions(("Procrastinate", "PgQueuer", "BullMQ"))
         return f"{queues} on Node.js {self._run('node', '--version').strip()}"
+
+    def measure_turns(self, name: str, url: str, *, turns: int, slots: int) -> float:
+        """Drain a queue of agents' turns in a new process, and return the turns per second."""
+        return float(self._run(self._python, "-m", "benchmarks.peers.turn_queues", name, url, turns, slots))
 
     def measure(self, name: str, url: str, *, jobs: int, slots: int) -> dict[str, float]:
         """Run one measurement in a new process and return its results."""
