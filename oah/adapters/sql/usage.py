@@ -15,14 +15,13 @@ from sqlalchemy import bindparam, delete, exists, func, select, update
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, age_us, is_among, now, now_plus_us
 from oah.adapters.sql.db.constant import Statement
-from oah.adapters.sql.db.portable import UPDATE_RUN, UPDATE_SESSION
+from oah.adapters.sql.db.portable import UPDATE_ATTEMPT, UPDATE_RUN, UPDATE_SESSION
 from oah.adapters.sql.db.rows import decode_description, session_from_row, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import sanitize_json
 from oah.adapters.sql.db.transaction import HotTransaction, Repository
 from oah.adapters.sql.db.usage_metrics import RecordedUsage
 from oah.adapters.sql.pull_requests import count_outcomes
-from oah.adapters.sql.runs.fences import UPDATE_ATTEMPT
 from oah.adapters.sql.schema.results import budgets, provider_holds, workspace_usage
 from oah.adapters.sql.schema.runs import run_attempts, runs, workspaces
 from oah.adapters.sql.workspace_usage import (

@@ -16,6 +16,7 @@ from oah.adapters.sql.schema.runs import (
     ACTIVE,
     IS_ATTEMPT_TIMEOUT,
     idempotency_keys,
+    run_attempts,
     run_events,
     runs,
     session_owners,
@@ -36,6 +37,7 @@ LOCK_SESSIONS = Statement(
 """Returns the latest row versions, even after a lock wait. SQLite's transaction already holds the write lock."""
 UPDATE_SESSION = Statement(update(sessions).filter_by(id=bindparam("session")))
 UPDATE_RUN = Statement(update(runs).filter_by(id=bindparam("run")))
+UPDATE_ATTEMPT = Statement(update(run_attempts).filter_by(run_id=bindparam("run"), attempt=bindparam("number")))
 COUNT_EVENTS = Statement(
     update(sessions)
     .filter_by(id=bindparam("session"))

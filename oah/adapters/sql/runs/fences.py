@@ -10,12 +10,11 @@ from sqlalchemy import bindparam, delete, select, update
 from oah.adapters.sql.columns import is_among
 from oah.adapters.sql.db.constant import Statement
 from oah.adapters.sql.db.transaction import HotTransaction
-from oah.adapters.sql.schema.runs import run_attempts, runs, session_owners
+from oah.adapters.sql.schema.runs import runs, session_owners
 from oah.ports.store.types import RunFence
 
 _IS_OWNER = (session_owners.c.session_id == bindparam("session"), session_owners.c.claim_token == bindparam("token"))
 
-UPDATE_ATTEMPT = Statement(update(run_attempts).filter_by(run_id=bindparam("run"), attempt=bindparam("number")))
 UPDATE_OWNER = Statement(update(session_owners).where(*_IS_OWNER))
 DELETE_OWNER = Statement(delete(session_owners).where(*_IS_OWNER))
 _READ_FENCES = Statement(

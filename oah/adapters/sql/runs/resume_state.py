@@ -15,11 +15,11 @@ from typing import Any
 from sqlalchemy import Connection, bindparam, select, update
 
 from oah.adapters.sql.db.constant import Statement
-from oah.adapters.sql.db.portable import UPDATE_RUN, UPDATE_SESSION
+from oah.adapters.sql.db.portable import UPDATE_ATTEMPT, UPDATE_RUN, UPDATE_SESSION
 from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
 from oah.adapters.sql.db.transaction import NewEvent, Repository
-from oah.adapters.sql.runs.fences import UPDATE_ATTEMPT, is_active
+from oah.adapters.sql.runs.fences import is_active
 from oah.adapters.sql.runs.uploads import delete_written_uploads
 from oah.adapters.sql.schema.runs import run_steps, runs, session_owners, sessions
 from oah.adapters.sql.usage import AttemptLedger

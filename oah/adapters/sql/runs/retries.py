@@ -17,12 +17,12 @@ from sqlalchemy import bindparam, select
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, from_us, now
 from oah.adapters.sql.db.constant import Statement
-from oah.adapters.sql.db.portable import UPDATE_SESSION
+from oah.adapters.sql.db.portable import UPDATE_ATTEMPT, UPDATE_SESSION
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.statements import SettleRow
 from oah.adapters.sql.db.transaction import HotTransaction, NewEvent
 from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.fences import DELETE_OWNER, UPDATE_ATTEMPT, UPDATE_OWNER
+from oah.adapters.sql.runs.fences import DELETE_OWNER, UPDATE_OWNER
 from oah.adapters.sql.runs.runs import find_fenced_runs
 from oah.adapters.sql.schema.runs import ATTEMPT_TIMEOUT_REASONS, runs
 from oah.core.model.runs.event import EventType
