@@ -16,7 +16,7 @@ from pathlib import Path
 import oah
 from oah.cli.preloader.fork import ForkHandle, reap_fork, request_fork
 from oah.cli.preloader.rights import find_peer, is_confined, read_credentials
-from oah.cli.supervisor.control import short_path
+from oah.files.short_paths import short_path
 from oah.runtime.project_data import projects_directory
 
 log = logging.getLogger(__name__)

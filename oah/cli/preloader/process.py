@@ -21,9 +21,9 @@ from oah.cli.preloader.loaded_code import LoadedCode
 from oah.cli.preloader.messages import receive, send
 from oah.cli.preloader.rights import find_peer, is_confined, read_rights
 from oah.cli.preloader.title import set_title
-from oah.cli.supervisor.control import short_path
 from oah.files import locks
 from oah.files.atomic import write_atomic
+from oah.files.short_paths import short_path
 
 IDLE_LIFE = timedelta(hours=8)
 TITLE = "oah-preloader"

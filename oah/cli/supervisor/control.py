@@ -14,14 +14,15 @@ import secrets
 import select
 import socket
 import struct
-from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from oah.errors import AgentError, Unavailable
 from oah.files.atomic import write_atomic
+from oah.files.short_paths import short_path
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -82,16 +83,6 @@ class Channel:
         """Close this side."""
         self._lines.close()
         self.socket.close()
-
-
-@contextmanager
-def short_path(data_dir: Path) -> Iterator[str]:
-    """Yield a name for the directory that fits a socket address."""
-    descriptor = os.open(data_dir, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield f"/proc/self/fd/{descriptor}"
-    finally:
-        os.close(descriptor)
 
 
 def is_own(connection: socket.socket) -> bool:
