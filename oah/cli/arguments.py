@@ -145,7 +145,7 @@ workspace_option = click.option(
     "--workspace", help="Workspace name or ID. Needed only with a key that can access all workspaces."
 )
 search_option = click.option(
-    "--search", "q", metavar="TEXT", help="Only those with this text in a prompt, title or ID."
+    "--search", "q", metavar="TEXT", help="Only those with this text in a prompt, title, session key or ID."
 )
 actor_option = click.option("--actor", help="Filter by actor, such as person:EMAIL, key:KEY_ID or me.")
 file_option = click.option("--file", "-f", type=INPUT_FILE, help="Read the text from this file.")

@@ -132,7 +132,7 @@ class SessionCalls(ClientBase):
             label: Labels that must all match, as a dict or as `KEY=VALUE` strings. A bare `KEY` matches any value.
             since: Only include sessions created at or after this time. A timedelta is an age.
             until: Only include sessions created before this time.
-            q: Only include sessions with this text in a prompt, the title or an ID.
+            q: Only include sessions with this text in a prompt, the title, the key or an ID.
             actor: Only include sessions that this actor created, such as `person:EMAIL`, `key:ID` or `me`.
             key: Only include the latest session with this key.
             file_warnings: Only include sessions with warnings about their files.

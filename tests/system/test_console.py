@@ -141,6 +141,21 @@ def test_approve_with_one_click(page, client):
     assert client.result(run)["output"] == "allow_once"
 
 
+def test_approval_names_the_sessions_key_and_a_refusal_takes_a_reason(page, client):
+    run = submit(client, "coder", json.dumps([["ask", "rm -r cache"]]), key="ticket-7")
+    page.get_by_role("link", name="Approvals").click()
+    expect(page.get_by_role("heading", name=re.compile("^ticket-7 · "))).to_be_visible()
+    question = page.locator(".question", has_text="rm -r cache")
+    question.get_by_label("Instead of this").fill("Keep the cache.")
+    button(question, "Refuse").click()
+    expect(question).to_have_count(0)
+    assert "Keep the cache." in json.dumps(client.steps(run))
+    page.goto("#/runs?q=ticket-7")
+    expect(page.get_by_label("Pool")).to_be_visible()
+    page.locator(f'a[href="#/runs/{run["id"]}"]').click()
+    expect(page.locator("dd").get_by_text(client.identity()["name"], exact=True)).to_be_visible()
+
+
 def test_step_is_not_shown_as_running_before_its_approval(page, client):
     run = submit(client, "coder", json.dumps([["ask", "rm -r dist"]]))
     page.goto(f"#/sessions/{run['session_id']}")

@@ -24,7 +24,7 @@ Labels = Annotated[
     Query(max_length=20, description="Session label, as `KEY=VALUE`, or `KEY` for any value. All must match."),
 ]
 Search = Annotated[
-    str | None, Query(max_length=200, pattern=r"^[^\x00]*$", description="Text in a prompt, title or ID.")
+    str | None, Query(max_length=200, pattern=r"^[^\x00]*$", description="Text in a prompt, title, session key or ID.")
 ]
 Cwd = Annotated[
     str | None, Query(max_length=4096, pattern=r"^[^\x00]*$", description="Only sessions with exactly this `cwd`.")

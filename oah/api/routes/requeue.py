@@ -62,7 +62,7 @@ class RequeueFilterBody(Body):
     worker: str | None = Field(default=None, description="Name or ID of the worker of the last attempt.")
     actor: str | None = Field(default=None, description="An actor, such as `person:EMAIL`, `key:ID` or `me`.")
     label: list[str] = Field(default=[], max_length=20, description="Session labels, as `KEY=VALUE` or `KEY`.")
-    q: str | None = Field(default=None, max_length=200, description="Text in a prompt, title or ID.")
+    q: str | None = Field(default=None, max_length=200, description="Text in a prompt, title, session key or ID.")
     created_after: AwareDatetime | None = Field(default=None, description="Only include runs created after this time.")
     since: AwareDatetime | None = Field(default=None, description="Earliest end time.")
     until: AwareDatetime | None = Field(default=None, description="Latest end time.")

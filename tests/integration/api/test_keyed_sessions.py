@@ -153,6 +153,8 @@ def test_commands_find_or_create_the_session(shared_api, client, ticket):
     assert invoke("session", "create", "--session-key", ticket.key).stdout.strip() == run["session_id"]
     assert run["session_id"] in invoke("session", "list", "--session-key", ticket.key).stdout
     assert "--agent cannot be combined" in invoke("run", "submit", run["session_id"], "x", "--agent", "exec").stderr
+    assert f"{ticket.key}: x" in invoke("session", "list", "--search", ticket.key[-20:].upper()).stdout
+    assert [each["id"] for each in client.runs(q=ticket.key)] == [run["id"]]
     invoke("run", "submit", "--by-key", ticket.key, "x", "--update", "--max-processes", "9")
     assert "--update cannot be combined" in invoke("run", "submit", run["session_id"], "x", "--update").stderr
 

@@ -40,3 +40,10 @@ test("durations use the two largest units", () => {
 test("small costs keep their digits, and an unknown cost is not zero", () => {
   assert.deepEqual([0.0123, 1.5, 0, null].map(format.dollars), ["$0.0123", "$1.50", "$0.00", format.NONE]);
 });
+
+test("a session's title begins with its key", () => {
+  assert.equal(format.sessionTitle({ key: "ticket-7", first_prompt: "Late order\nmore" }), "ticket-7 · Late order");
+  assert.equal(format.sessionTitle({ key: "ticket-7", title: "ticket-7" }), "ticket-7");
+  assert.equal(format.sessionTitle({ key: null, title: "Refund" }), "Refund");
+  assert.equal(format.sessionTitle({}), "");
+});

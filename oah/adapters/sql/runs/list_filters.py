@@ -83,6 +83,7 @@ def _match_search(
     """Match a session also by its runs, and a run also by its session."""
     in_run = _has_text(connection, runs.c.id, runs.c.input, search)
     in_session = _has_text(connection, sessions.c.id, sessions.c.title, search)
+    in_session |= sessions.c.caller_key.icontains(search, autoescape=True)
 
     def matches(key: Column[str], has_text: ColumnElement[bool]) -> Select[Any]:
         scope = [] if workspace_id is None else [key.table.c.workspace_id == workspace_id]

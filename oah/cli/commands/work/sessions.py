@@ -52,7 +52,7 @@ _COLUMNS: Sequence[Column[documents.Session]] = (
     ("QUEUED", field("queued_count")),
     ("HELD", lambda item: ",".join(_get_hold_reasons(item))),
     ("AGE", lambda item: format_age(item.get("created_at"))),
-    ("TITLE", lambda item: item.get("title") or " ".join((item.get("first_prompt") or "").split())[:60] or None),
+    ("TITLE", lambda item: _put_key_first(item, item.get("title") or _shorten(item.get("first_prompt")))),
 )
 
 
@@ -124,7 +124,11 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
     is_terminal = sys.stdout.isatty() and not as_json
     filters = omit_unset(limit=limit + 1, **options)
     found = list_tasks(connection, **filters) if is_terminal else connection.client.sessions(**filters)
-    tasks = [each["task"] for each in found[:limit] if "task" in each]
+    tasks: list[documents.Task] = [
+        each["task"] | {"title": _put_key_first(each, each["task"]["title"])}
+        for each in found[:limit]
+        if "task" in each
+    ]
     if not tasks:  # A server of 0.6.0 or earlier describes none.
         print_list(found, _COLUMNS, as_json=as_json, limit=limit)
         return
@@ -208,6 +212,16 @@ def pause(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 def resume(connection: Connection, /, session_id: str, *, unkillable: bool, as_json: bool) -> None:
     """Resume a paused session."""
     _report(connection.client.resume_session(session_id, **omit_unset(unkillable=unkillable or None)), as_json=as_json)
+
+
+def _shorten(prompt: str | None) -> str | None:
+    return " ".join((prompt or "").split())[:60] or None
+
+
+def _put_key_first(session: documents.Session, title: str | None) -> str | None:
+    """Return a title that begins with the session's key, by which its application knows it."""
+    key = session.get("key")
+    return f"{key}: {title}" if key and title and key != title else key or title
 
 
 def _report(item: Any, *, as_json: bool) -> None:

@@ -20,15 +20,27 @@ function Choices(/** @type {Props} */ { question: { choices, kind }, answer }) {
     ${choices.some(isLasting) && html`<div class="row"><small>Also for later requests:</small>${choices.filter(isLasting).map(button)}</div>`}`;
 }
 
+/** Refuse a permission request, and tell the agent what to do instead. */
+function RefusalForm(/** @type {Props} */ { answer, text, setText }) {
+  return html`<form class="row" onSubmit=${withValues(() => answer.run("no", text))}>
+    <input aria-label="Instead of this" placeholder="Tell the agent what to do instead" autocomplete="off" required
+      value=${text} onInput=${(event) => setText(event.target.value)} />
+    <button disabled=${answer.busy}>Refuse</button>
+  </form>`;
+}
+
 function AnswerForm(/** @type {Props} */ { run, question }) {
   // The number keeps a late click from answering the agent's next question.
-  const answer = useAction((input) => post(`runs/${run.id}/input`, { input, question: question?.number }));
+  const answer = useAction((input, reason) =>
+    post(`runs/${run.id}/input`, { input, reason, question: question?.number }),
+  );
   const resume = useAction(() => post(`runs/${run.id}/resume`));
   const [text, setText] = useDraft(`answer.${run.id}.${question?.number}`, "");
   if (answer.result || question?.answered)
     return html`<p role="status">Answered. The run resumes when a slot is free.</p>`;
   if (!can("run")) return html`<p class="muted">Answering needs a key with the run scope.</p>`;
   const { choices = [], multiple, free } = question ?? {};
+  const takesReason = question?.kind === "permission" && !free && choices.length > 0;
   const checkbox = ({ key, words }) => html`<label class="row"><input type="checkbox" name=${key} />${words}</label>`;
   const submit = (checked) => answer.run([...Object.keys(checked), text].filter(Boolean).join(", "));
   return html`${choices.length > 0 && !multiple && html`<${Choices} question=${question} answer=${answer} />`}
@@ -44,6 +56,7 @@ function AnswerForm(/** @type {Props} */ { run, question }) {
       </div>
     </form>`
     }
+    ${takesReason && html`<${RefusalForm} answer=${answer} text=${text} setText=${setText} />`}
     <${ErrorNotice} error=${answer.error ?? resume.error} />`;
 }
 

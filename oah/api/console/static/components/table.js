@@ -56,7 +56,7 @@ export const PagedTable = ({ resource, pager = {}, ...props }) =>
 
 export const stateOptions = (...states) => Object.fromEntries(states.map((state) => [state, stateName(state)]));
 export const SINCE = { label: "Period", options: { "1h": "Last hour", "24h": "Last 24 hours", "7d": "Last 7 days" } };
-export const SEARCH = { label: "Search", placeholder: "Prompt, title or ID" };
+export const SEARCH = { label: "Search", placeholder: "Prompt, title, key or ID" };
 export const useAgentFilter = () => ({
   label: "Agent",
   options: Object.fromEntries((useApi("agents", {}, 0).data?.items ?? []).map(({ name }) => [name, name])),

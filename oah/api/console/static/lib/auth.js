@@ -3,9 +3,10 @@ import { apiUrl, get, remove, request, token } from "./api.js";
 
 const CONTEXT = "oah.context";
 
-let current = { scopes: [], workspaces: [] };
+let current = { actor: "", name: "", scopes: [], workspaces: [] };
 
 export const can = (scope) => current.scopes.includes(scope);
+export const identity = () => current;
 export const workspaces = () => current.workspaces;
 export const workspaceName = (id) => current.workspaces.find((each) => each.id === id)?.name ?? id;
 

@@ -67,9 +67,11 @@ export function describeChanges(changes) {
   return Object.entries(changes).map(([name, { from, to }]) => `${name}: ${show(from)} → ${show(to)}`);
 }
 
-export function sessionTitle(/** @type {Partial<Doc<"Session">>} */ { title, first_prompt }) {
+/** A session's key comes first, because its application knows the conversation by that name. */
+export function sessionTitle(/** @type {Partial<Doc<"Session">>} */ { key, title, first_prompt }) {
   const [line] = (first_prompt ?? "").trim().split("\n");
-  return title || (line.length > 70 ? `${line.slice(0, 69)}…` : line);
+  const text = title || (line.length > 70 ? `${line.slice(0, 69)}…` : line);
+  return [key, text !== key && text].filter(Boolean).join(" · ");
 }
 
 export function tokens({ input_tokens: input, output_tokens: output }) {

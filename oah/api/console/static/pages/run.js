@@ -18,9 +18,9 @@ import { Playback } from "../components/playback.js";
 import { Reply, RunNotices } from "../components/reply.js";
 import { LiveTerminal } from "../components/terminal.js";
 import { Timeline } from "../components/timeline.js";
+import { useActorName } from "../lib/actors.js";
 import { can, workspaceName } from "../lib/auth.js";
 import {
-  actorName,
   NONE,
   cost,
   dollars,
@@ -39,9 +39,10 @@ function Summary(/** @type {Props} */ { run }) {
   const session = useApi(`sessions/${run.session_id}`, {}, 0).data;
   const facts = {
     Session: html`<${SessionLink} id=${run.session_id} />`,
+    "Session key": session?.key,
     Parent: run.parent_run_id && html`<${RunLink} id=${run.parent_run_id} />`,
     Agent: session?.agent,
-    "Submitted by": actorName(run.actor)?.split(/(?=@)/).map((part) => html`${part}<wbr />`),
+    "Submitted by": useActorName(run.actor)?.split(/(?=@)/).map((part) => html`${part}<wbr />`),
     Workspace: workspaceName(run.workspace_id),
     Class: words(run.class),
     Worker: workerName(run.worker_id),

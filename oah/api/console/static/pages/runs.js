@@ -12,13 +12,26 @@ import {
   workspaceFilter,
 } from "../components/table.js";
 import { can } from "../lib/auth.js";
+import { number } from "../lib/format.js";
 import { useApi, useSelectableList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
+import { href } from "../lib/router.js";
 
 const STATUSES = {
   ...stateOptions("queued", "running", "waiting_tool", "completed", "failed", "timed_out", "cancelled"),
   "failed,timed_out": "Failed or timed out",
 };
+
+/** Link to the unfinished runs of each status, with their numbers in all workspaces that the caller can see. */
+function Counts() {
+  const activity = useApi("activity", { minutes: 60 }).data;
+  const counts = { queued: activity?.queued, running: activity?.running, waiting_tool: activity?.waiting };
+  const link = ([status, count]) =>
+    html`<a class="button" href=${href("runs", { status })}>${number(count)} ${STATUSES[status].toLowerCase()}</a>`;
+  return Object.entries(counts)
+    .filter(([, count]) => count > 0)
+    .map(link);
+}
 
 export function Runs({ query }) {
   const [runs, selection] = useSelectableList("runs", query);
@@ -30,6 +43,8 @@ export function Runs({ query }) {
     recovery_state: { label: "Recovery", options: stateOptions("quarantined", "requeued", "failed") },
     error_code: { label: "Error code", options: stateOptions(...codes) },
     agent: useAgentFilter(),
+    pool: { label: "Pool" },
+    worker: { label: "Worker" },
     actor: { label: "Actor", placeholder: "e.g. me" },
     label: { label: "Label", placeholder: "key=value" },
     session: query.session && { label: "Session" },
@@ -37,6 +52,7 @@ export function Runs({ query }) {
     since: SINCE,
   };
   return html`<${PageHeader} title="Runs" description="Every prompt and command, newest first.">
+      <${Counts} />
       ${
         selection.rows.length > 0 &&
         html`<span class="muted" role="status">${selection.rows.length} selected, updates paused</span>`

@@ -22,9 +22,9 @@ import { PromptBox } from "../components/prompt-box.js";
 import { SessionFiles } from "../components/session-files.js";
 import { WorkspaceSwitch } from "../components/workspace-switch.js";
 import { post, remove } from "../lib/api.js";
+import { useActorName } from "../lib/actors.js";
 import { can, workspaceName } from "../lib/auth.js";
 import {
-  actorName,
   compact,
   cost,
   dollars,
@@ -91,7 +91,8 @@ function Changes(/** @type {Props} */ { session, latest, query }) {
 
 function Details(/** @type {Props} */ { session }) {
   const facts = {
-    "Started by": actorName(session.actor),
+    Key: session.key,
+    "Started by": useActorName(session.actor),
     Agent: session.agent,
     Model: session.model,
     Workspace: workspaceName(session.workspace_id),
