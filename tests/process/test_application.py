@@ -145,7 +145,7 @@ def test_readme_example(fleet, monkeypatch, capsys):
     monkeypatch.setenv("OAH_API_KEY", fleet.key)
     examples = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
     exec(next(each for each in examples if "KeyedSession" in each), {})
-    assert "completed" in capsys.readouterr().out
+    assert "late order" in capsys.readouterr().out
 
 
 def test_tutorial_passes_its_own_test(tmp_path):

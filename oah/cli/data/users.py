@@ -28,10 +28,15 @@ def vacate(data_dir: Path) -> None:
         click.echo("stopping the private server, once the commands that use it have ended", err=True)
     stop_servers(data_dir)
     has_database_open = _has_database_open(data_dir)
-    if has_database_open or any(map(locks.is_locked, data_dir.glob("workers/*/lock"))) or not stop_if_unused(data_dir):
+    if has_database_open or has_workers(data_dir) or not stop_if_unused(data_dir):
         raise in_use
     for failure in scatter_unpinned(os.path.realpath(data_dir)):
         raise failure
+
+
+def has_workers(data_dir: Path) -> bool:
+    """Return whether a worker is running on the directory."""
+    return any(map(locks.is_locked, data_dir.glob("workers/*/lock")))
 
 
 def stop_servers(data_dir: Path, announce: Callable[[str], object] = str) -> bool:

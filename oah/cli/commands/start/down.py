@@ -9,8 +9,9 @@ import click
 from oah.cli.commands.start.private_server import report_nearby_project
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.data.placement import find_private_data_dir
-from oah.cli.data.users import stop_servers
+from oah.cli.data.users import has_workers, stop_servers
 from oah.cli.preloader.link import stop_preloader
+from oah.errors import Conflict
 
 
 @click.command()
@@ -27,5 +28,10 @@ def down(connection: Connection, /) -> None:
     stopped = [stop_servers(each, announce) for each in dict.fromkeys((connection.data_dir, data_dir))]
     stop_preloader()
     if not any(stopped):
+        if has_workers(connection.data_dir):
+            raise Conflict(
+                f"a worker that `oah up` did not start is using {connection.data_dir}, so nothing was stopped",
+                hint="stop oah-api, oah-controller and oah-worker where you started them, for example with `kill`",
+            )
         click.echo(f"found no server to stop in {data_dir}", err=True)
         report_nearby_project()
