@@ -323,7 +323,8 @@ class _Handler(BaseHTTPRequestHandler):
         items = _items(body)
         key = self.headers["Authorization"] or self.headers["X-Api-Key"] or self.headers["X-Goog-Api-Key"] or ""
         request = ModelRequest(path, _texts(items), body, key.removeprefix("Bearer "))
-        answer = self.server.model.next_planned(request) or _answer(items, request.texts, self.server.model.scripts)
+        answer = self.server.model.find_rejection(request) or self.server.model.next_planned(request)
+        answer = answer or _answer(items, request.texts, self.server.model.scripts)
         self.server.model.requests.append(request)
         self.server.model.closing.wait(answer.wait)
         self.server.model.pass_gates(request)
@@ -389,6 +390,7 @@ class MockModel:
         self._plans: list[deque[Response]] = []
         self.closing = threading.Event()
         self._gates: dict[str, threading.Event] = {}
+        self._rejected: list[str] = []
         self._server = _Server(("127.0.0.1", 0), _Handler)
         self._server.model = self
         self.url = f"http://127.0.0.1:{self._server.server_port}"
@@ -411,6 +413,15 @@ class MockModel:
         """Return a directive that makes the model answer its conversation's next requests with these responses."""
         self._plans.append(deque(Response(each) if isinstance(each, str) else each for each in responses))
         return f"[[plan:{len(self._plans) - 1}]]"
+
+    def reject(self, word: str) -> None:
+        """Answer every request that contains a word with status 400, as a content filter does."""
+        self._rejected.append(word)
+
+    def find_rejection(self, request: ModelRequest) -> Response | None:
+        """Return the error for a request that contains a rejected word."""
+        is_rejected = any(word in json.dumps(request.body) for word in self._rejected)
+        return Response(status=400, error=("content_filter", "the content was rejected")) if is_rejected else None
 
     def next_planned(self, request: ModelRequest) -> Response | None:
         """Take the next response of the conversation's latest plan. Requests for a title are not part of it."""

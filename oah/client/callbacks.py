@@ -43,12 +43,13 @@ class Callbacks:
 
     def handle(self, event: AnyEvent) -> None:
         """Call the callback for an event, if there is one."""
-        if event["type"] == "run.output" and self.on_text is not None:
+        if event.get("restarts"):
+            if self.on_restart is not None:
+                self._call(self.on_restart)
+        elif event["type"] == "run.output" and self.on_text is not None:
             self._call(self.on_text, event["data"]["text"])
         elif event["type"] == "run.waiting_tool" and "question" in event["data"] and self.on_question is not None:
             self._ask(self.on_question, event["data"]["question"]["number"])
-        elif event.get("restarts") and self.on_restart is not None:
-            self._call(self.on_restart)
 
     def _call(self, callback: Callable[..., object], *arguments: object) -> object:
         """Return a callback's result, unless it is late. A late approval must not race with the cancellation."""

@@ -61,6 +61,7 @@ class RunOutputData(TypedDict):
     """Details of live output."""
 
     text: Annotated[str, "The next piece of text."]
+    restarts: NotRequired[Annotated[bool, "Present if a corrected reply follows, which replaces the text so far."]]
 
 
 class RunOutputEvent(EventHeader):

@@ -271,7 +271,7 @@ class EventHeader(TypedDict):
     run_id: Annotated[str | None, "Run that the event concerns."]
     attempt: Annotated[int | None, "Attempt that the event concerns."]
     at: Annotated[Timestamp, "Time of the event."]
-    restarts: NotRequired[Annotated[bool, "Present if the run will start again, and may repeat its text so far."]]
+    restarts: NotRequired[Annotated[bool, "Present if the run starts again or corrects its reply."]]
 
 
 class SessionEvent(EventHeader):

@@ -10,11 +10,17 @@ import jsonschema_rs
 _MAX_ERROR_CHARACTERS = 500
 
 
-def compile_schema(schema: dict[str, Any]) -> jsonschema_rs.Validator:
-    """Compile an untrusted schema: patterns run in linear time, and nothing is fetched. Raises ValueError."""
+def compile_schema(schema: dict[str, Any], *, validate_formats: bool | None = None) -> jsonschema_rs.Validator:
+    """Compile an untrusted schema: patterns run in linear time, and nothing is fetched. Raises ValueError.
+
+    By default, the schema's draft decides whether `format` is validated. The current draft does not.
+    """
     try:
         return jsonschema_rs.validator_for(
-            schema, retriever=_refuse_fetch, pattern_options=jsonschema_rs.RegexOptions()
+            schema,
+            validate_formats=validate_formats,
+            retriever=_refuse_fetch,
+            pattern_options=jsonschema_rs.RegexOptions(),
         )
     except (ValueError, jsonschema_rs.ReferencingError) as error:
         reason = str(error).partition("\n")[0][:_MAX_ERROR_CHARACTERS]
@@ -37,10 +43,26 @@ def extract_json(reply: str, schema: dict[str, Any]) -> str:
     """Return the reply's JSON, without a code fence or sentences around it. Raises ValueError with the reason."""
     value = _find_value(reply.strip())
     text = json.dumps(value, ensure_ascii=False, allow_nan=False).encode().decode()
-    for error in compile_schema(schema).iter_errors(value):
-        path = "/".join(map(str, error.instance_path))
-        raise ValueError(f"at /{path}: {error.message[-_MAX_ERROR_CHARACTERS:]}")
+    if (reason := _find_error(compile_schema(schema), value)) is not None:
+        raise ValueError(reason)
     return text
+
+
+def find_format_error(text: str, schema: dict[str, Any]) -> str | None:
+    """Return how a result of `extract_json` breaks a `format` of its schema, if it does."""
+    if '"format"' not in json.dumps(schema):
+        return None
+    try:
+        return _find_error(compile_schema(schema, validate_formats=True), json.loads(text))
+    except ValueError:  # Masking a secret or storing an excerpt has changed the text.
+        return None
+
+
+def _find_error(validator: jsonschema_rs.Validator, value: Any) -> str | None:
+    for error in validator.iter_errors(value):
+        path = "/".join(map(str, error.instance_path))
+        return f"at /{path}: {error.message[-_MAX_ERROR_CHARACTERS:]}"
+    return None
 
 
 def _find_value(reply: str) -> Any:

@@ -256,10 +256,11 @@ class RunTransitionResult:
 
 @dataclass(frozen=True, slots=True)
 class OutputChunk:
-    """Text for a fenced `run.output` event."""
+    """Text for a fenced `run.output` event. `restarts` means that the earlier text is void."""
 
     fence: RunFence
     text: str
+    restarts: bool = False
 
 
 # --- marks, commands ------------------------------------------------------------------------------------------------
@@ -307,7 +308,7 @@ class ListFilter:
     until: datetime | None = None
     cwd: str | None = None
     search: str | None = None
-    """Text that a prompt, the session's title or an ID must contain, ignoring case."""
+    """Text that a prompt, the session's title or key, or an ID must contain, ignoring case."""
     actor: str | None = None
     pool: str | None = None
     worker: str | None = None

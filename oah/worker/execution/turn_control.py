@@ -129,6 +129,11 @@ class AttemptControl:
         self._mark_requested_at = None
         self._settler.queue_steps(self.assignment.fence, self._steps.end_turn())
 
+    def restart_output(self) -> None:
+        """Announce that the next text replaces the attempt's output so far."""
+        if self._output_bytes_left >= 0:
+            self._settler.queue_output(OutputChunk(self.assignment.fence, "", restarts=True))
+
     # --- TurnControl ---
 
     def cancel_requested(self) -> bool:

@@ -15,7 +15,7 @@ from oah.core.model.sessions.delegation import find_lead
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.checkpoint import TurnProgress
 from oah.core.options import AUTOMATIC_REVIEW, RunOptions
-from oah.core.parsing.structured_output import extract_json
+from oah.core.parsing.structured_output import extract_json, find_format_error
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.runs.continuation import turn_key
 from oah.errors import InvalidRequest, LeaseError
@@ -33,6 +33,7 @@ from oah.worker.state.warm_agents import CLOSE_GRACE
 
 log = logging.getLogger(__name__)
 
+_PROCESS_FAULTS = ("host_lost", "agent_unkillable")
 _MAX_DECLINED = 50
 
 
@@ -146,16 +147,31 @@ def join_replies(earlier: TurnResult, latest: TurnResult, options: RunOptions) -
     return replace(latest, output=f"{earlier.output}\n\n{latest.output}")
 
 
-def get_schema_error(result: TurnResult) -> str | None:
-    """Return why a reply does not satisfy the output schema, if that is the turn's only fault."""
+def find_schema_error(result: TurnResult, options: RunOptions) -> str | None:
+    """Return why a reply does not satisfy the output schema, if that is the turn's only fault.
+
+    A reply that breaks only a `format` counts too, although its turn has completed.
+    """
+    if result.status is TurnStatus.COMPLETED and "output_schema" in options:
+        reason = find_format_error(result.output, options["output_schema"])
+        return reason and f"the reply breaks a format of output_schema: {reason}"
     return result.error_message if result.error_code == "output_invalid" else None
 
 
 def end_follow_up(turn: FollowUp, earlier: TurnResult, latest: TurnResult, options: RunOptions) -> TurnResult:
-    """Return the result after a follow-up. A failed correction keeps the earlier reply, which describes the work."""
-    if turn.cause == "output_schema" and latest.status is not TurnStatus.COMPLETED:
-        return replace(latest, output=earlier.output, output_blob=earlier.output_blob)
-    return join_replies(earlier, latest, options)
+    """Return the result after a follow-up. A failed correction keeps the earlier reply, which describes the work.
+
+    If that reply broke only a `format`, it remains a valid result.
+    """
+    if turn.cause != "output_schema" or latest.status is TurnStatus.COMPLETED:
+        return join_replies(earlier, latest, options)
+    result = replace(latest, output=earlier.output, output_blob=earlier.output_blob)
+    has_failed_safely = latest.status is TurnStatus.FAILED and latest.error_code not in _PROCESS_FAULTS
+    if earlier.status is TurnStatus.COMPLETED and has_failed_safely:
+        return replace(
+            result, status=TurnStatus.COMPLETED, error_code=None, error_message=None, exit_code=earlier.exit_code
+        )
+    return result
 
 
 def end_description(work: TurnResult, described: TurnResult) -> tuple[TurnResult, str | None]:
@@ -169,7 +185,7 @@ def end_description(work: TurnResult, described: TurnResult) -> tuple[TurnResult
     code = described.error_code
     if described.status is TurnStatus.COMPLETED:
         return result, None
-    if described.status is TurnStatus.CANCELLED or code in ("host_lost", "agent_unkillable"):
+    if described.status is TurnStatus.CANCELLED or code in _PROCESS_FAULTS:
         return replace(result, status=described.status, error_code=code, error_message=described.error_message), None
     reason = "it took too long" if described.status is TurnStatus.TIMED_OUT else described.error_message or code
     return result, f"the agent did not describe its change: {reason}"

@@ -38,6 +38,28 @@ def test_failed_correction_keeps_the_reply(site):
     assert (result["code"], result["output"]) == ("agent_exited", "Billing.")
 
 
+DATE = {"type": "string", "format": "date"}
+VAGUE = '"last Tuesday"'
+
+
+def test_broken_format_is_corrected_and_the_live_text_starts_again(site):
+    site.agent.will(reply(VAGUE), reply('"2026-03-03"'))
+    site.open_session()
+    site.start_worker()
+    shown = []
+    callbacks = {"on_text": shown.append, "on_restart": shown.clear}
+    result = site.client.execute("When?", session=site.session, output_schema=DATE, timeout=60, **callbacks)
+    assert (result["structured_output"], result["warnings"], shown) == ("2026-03-03", [], ['"2026-03-03"'])
+
+
+@pytest.mark.parametrize("correction", [reply(VAGUE), reply("No idea."), failure("provider_error")])
+def test_format_that_stays_broken_gives_a_warning_and_no_failure(site, correction):
+    site.agent.will(reply(VAGUE), correction, correction)
+    result = site.run(output_schema=DATE)
+    assert (result["status"], result["structured_output"], len(site.agent.turns)) == ("completed", "last Tuesday", 3)
+    assert ["breaks a format" in each for each in result["warnings"]] == [True]
+
+
 def test_agent_that_has_forgotten_its_reply_is_not_asked_again(site):
     site.agent.openings.append(ResumeInfo())
     site.agent.will(reply(tree_empty=True))

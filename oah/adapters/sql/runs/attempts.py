@@ -228,7 +228,7 @@ class AttemptRepository(Repository):
                 chunk.fence.run_id,
                 chunk.fence.attempt,
                 chunk.fence.token,
-                json.dumps({"text": sanitize_text(chunk.text)}, ensure_ascii=False),
+                _encode_output(chunk),
             )
             for chunk in chunks
         ]
@@ -285,6 +285,11 @@ def _check_and_start(
         has_eligible_run = isinstance(reply, SessionSuspect | SessionOnOtherHost)
         replies[name] = SessionPaused(SessionId(name)) if name in paused and has_eligible_run else reply
     return replies
+
+
+def _encode_output(chunk: OutputChunk) -> str:
+    mark = {"restarts": True} if chunk.restarts else {}
+    return json.dumps({"text": sanitize_text(chunk.text), **mark}, ensure_ascii=False)
 
 
 @row_decoder

@@ -122,7 +122,12 @@ class Event:
 
     @property
     def restarts_run(self) -> bool:
-        """Whether a started run returns to the queue and may repeat text. A woken run continues at its question."""
+        """Whether a run's text so far is void, because it returns to the queue or corrects its reply.
+
+        A woken run continues at its question.
+        """
+        if self.type == EventType.RUN_OUTPUT:
+            return "restarts" in self.data
         if self.type == EventType.RUN_RELEASED:
             return self.data.get("reason") != "woken"
         return self.type == EventType.RUN_QUEUED and self.attempt > 0
