@@ -51,4 +51,5 @@ def build_keyed_sessions(state: ApiState, caller: Principal, body: SessionBody, 
 def warn_of_unapplied_fields(state: ApiState, response: Response, body: SessionBody, session: Session) -> None:
     """Add a warning if the key's session has other settings than the request."""
     if text := explain_unapplied_fields(body, session):
+        state.context.telemetry.count("oah_unapplied_settings_total")
         response.raw_headers.append((HEADER, text.encode()))
