@@ -25,6 +25,7 @@ import oah
 from oah.adapters.mock_model import mock_model
 from oah.testing.fleet import Fleet
 from tests.compatibility import (
+    stored_conversations,
     stored_data,
     stored_environments,
     stored_pending,
@@ -102,6 +103,7 @@ def record_data(name: str, database_url: str | None) -> None:
         env |= (
             stored_turns.SETTINGS | stored_watch.SETTINGS | stored_pending.SETTINGS | stored_people.settings(identity)
         )
+        env |= stored_conversations.SETTINGS
         fleet = Fleet(directory, workers=1, database_url=database_url, redis_url=redis.url, env=env, lease_seconds=30)
         with fleet, Api(fleet) as api:
             manifest = stored_data.write_history(api)
@@ -114,6 +116,9 @@ def record_data(name: str, database_url: str | None) -> None:
             manifest["environment"] = stored_environments.write_environment(api, forge)
             manifest["paths"] += manifest["environment"].pop("paths")
             manifest["direct"] = stored_environments.write_direct_session(api, model.url)
+            manifest["keyed"] = stored_conversations.write_keyed_session(api)
+            manifest["lead"] = stored_conversations.write_lead(api)
+            manifest["breaker"] = stored_conversations.write_breaker(api)
             manifest["person"] = stored_people.write_person(api, identity)
             manifest["paths"] += manifest["person"].pop("paths")
             manifest["turns"] = stored_turns.write_turns(api)
@@ -138,6 +143,8 @@ def record_data(name: str, database_url: str | None) -> None:
         shutil.rmtree(directory / "homes" / "default" / manifest["diaries"]["archived"])
         stored_work.remove_local_files(directory, manifest["work"]["files"])
         stored_work.remove_local_files(directory, manifest["direct"])
+        for session in manifest["lead"].values():
+            stored_work.remove_local_files(directory, session)
         for turn in manifest["turns"].values():
             stored_work.remove_local_files(directory, turn["session"])
         for path in local_profiles:

@@ -8,6 +8,7 @@ COMMITS = {
     "0.5.0": "7c6b7790",
     "0.6.0": "b2475aa3",
     "0.7.0": "0fbb8368",
+    "0.8.0": "6cb7ab56",
 }
 PREVIOUS = list(COMMITS)[-1]
 

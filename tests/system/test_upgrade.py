@@ -330,7 +330,7 @@ def test_direct_session_continues_after_an_upgrade_and_a_rollback(release):
         assert "turns=3 " in laptop.exec("-c", "third-prompt").stdout
 
 
-@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+@pytest.mark.parametrize("release", ["0.7.0"], indirect=True)
 def test_lead_and_its_children_work_as_ordinary_sessions_after_a_rollback(release, site, short_tmp):
     lead = start_lead(site, messages_from="related")
     lead.delegate().end(script="echo work > file")
