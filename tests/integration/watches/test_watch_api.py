@@ -64,6 +64,7 @@ def test_watch_warns_until_its_sessions_are_safe_and_reports_polling_errors(api,
     assert "no default agent" in command(api, f"{add} --watch").stderr
     result = command(api, f"{add} --watch --agent {AGENT}")
     assert (result.exit_code, result.stderr.count("warning:"), "shop is watched" in result.stdout) == (0, 3, True)
+    assert "only the sessions that the watch starts get its options (agent)" in result.stdout
     assert [each.level for each in examine_watches(client)] == ["ok", "warning", "warning", "warning"]
 
     client.set_secret("KEY", "dummy-provider-key", origin="https://provider.example.test")

@@ -119,8 +119,9 @@ def add(
 ) -> None:
     """Add or replace a repository. Its open sessions use it from their next run.
 
-    With --watch, the session options override the workspace's defaults. Without it, an existing watch is kept,
-    and --pool applies to all new sessions of the repository. To change only some options, use `oah repo set`.
+    With --watch, session options such as --permissions and --allow-host apply only to the sessions that the watch
+    starts. They override the workspace's defaults there. Without --watch, an existing watch is kept, and --pool
+    applies to all new sessions of the repository. To change only some options, use `oah repo set`.
     """
     if not watch:
         fields["pool"] = session_spec.pop("pool", None)
@@ -196,6 +197,11 @@ def _allows_no_host(connection: Connection, name: str, workspace: str | None) ->
 
 def _print_watch(watch: documents.Watch, api_url: str) -> None:
     click.echo(f"{watch['repository']} is watched; add the label `oah` to an issue, or comment `/oah ...`")
+    if watch["session"]:
+        click.echo(
+            f"only the sessions that the watch starts get its options ({', '.join(sorted(watch['session']))}); "
+            "for `oah exec --repo` and all other sessions, use `oah workspace defaults`"
+        )
     if watch.get("has_label") is False:
         click.echo("the forge has no label `oah` yet; repeat this command with --create-label to create it")
     print_webhook_url(watch, api_url)
