@@ -207,7 +207,7 @@ def _colour_cell(value: str, width: int) -> str:
 
 def print_fields(item: Mapping[str, object], *, skip: Sequence[str] = ()) -> None:
     """Print one field per line, flattening nested names with dots and omitting nulls."""
-    lines = [(name, value) for name, value in _flatten(item) if name not in skip and value is not None]
+    lines = [(format_cell(name), value) for name, value in _flatten(item) if name not in skip and value is not None]
     width = max((len(name) for name, _ in lines), default=0)
     for name, value in lines:
         # An empty host list blocks every host, which a dash would show as no restriction.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from datetime import timedelta
 from typing import Annotated, Any, Self
 
@@ -60,7 +61,7 @@ def _validate_filter(text: str | None) -> str | None:
 
 
 def _validate_key(text: str) -> str:
-    if min(text) < " ":
+    if any(unicodedata.category(character) == "Cc" for character in text):
         raise ValueError("a session key cannot contain a line break or another control character")
     return text
 
