@@ -1,12 +1,12 @@
 """Recognize the top of a git checkout without running git."""
 
 import os
-from pathlib import Path
 
 
-def is_checkout(directory: Path) -> bool:
+def is_checkout(directory: str | os.PathLike[str]) -> bool:
     """Like git, skip an empty `.git`. An agent's own sandbox can leave one in a writable directory such as `/tmp`."""
+    marker = os.path.join(directory, ".git")
     try:
-        return bool(os.listdir(directory / ".git"))
+        return bool(os.listdir(marker))
     except OSError:  # A worktree's `.git` is a file.
-        return os.path.exists(directory / ".git")
+        return os.path.exists(marker)

@@ -1,104 +1,107 @@
-"""Open files in a directory that an agent controls, without following the links it may have planted there."""
+"""Reach the files in a directory that an agent controls, without following the links that it may have planted.
+
+There are two kinds of directory. A `Tree` is one that the worker has created, such as a session's home. A directory
+that a session has chosen, such as its `cwd`, may itself lead anywhere. It is a `Place`, which runs the same operations
+in that session's sandbox: see `oah.adapters.agents.host.sandbox.places`.
+"""
 
 from __future__ import annotations
 
-import errno
-import os
-import stat
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
-from pathlib import Path
-from typing import BinaryIO
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import PurePath
+from typing import BinaryIO, TypeVar
 
-_DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
+from oah.files import operations
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Directory(ABC):
+    """A directory whose content belongs to `owner`, the agents' user and group."""
+
+    root: PurePath
+    owner: operations.Owner
+
+    @abstractmethod
+    def call(self, operation: Callable[..., T], *arguments: object) -> T:
+        """Run an operation on this directory, whose root is its first argument. Raises OSError."""
+
+    def file(self, name: str) -> ConfinedFile:
+        """Return the entry with a relative name, which need not exist."""
+        return ConfinedFile(self, name)
+
+    def find(self, pattern: str, *, limit: int) -> list[Match]:
+        """Return up to `limit` regular files that match a glob pattern. An unreadable directory has none."""
+        with suppress(OSError):
+            found = self.call(operations.find, pattern, limit)
+            return [Match(name, self.file(real), size, changed) for name, real, size, changed in found]
+        return []
+
+
+@dataclass(frozen=True, slots=True)
+class Tree(Directory):
+    """A directory that the worker has created, and that no agent can replace. The worker reaches it itself."""
+
+    def call(self, operation: Callable[..., T], *arguments: object) -> T:
+        return operation(str(self.root), *arguments)
 
 
 @dataclass(frozen=True, slots=True)
 class ConfinedFile:
-    """The file `name` below `root`. `uid` and `gid` identify the agent's user if it is not the worker's.
+    """An entry below a directory. Its methods raise OSError, also if a part of `name` is a symbolic link."""
 
-    All methods raise OSError, also if any part of `name` is a symbolic link. Links in `root` are followed, so a
-    root that a session has chosen needs `may_access`. It gets the file's real path once its directory is open.
-    """
-
-    root: Path
+    directory: Directory
     name: str
-    uid: int | None = None
-    gid: int | None = None
-    may_access: Callable[[str], bool] | None = field(default=None, compare=False)
 
     @property
-    def path(self) -> Path:
-        """The full path."""
-        return self.root / self.name
+    def path(self) -> PurePath:
+        """The full path, for messages and for the agent."""
+        return self.directory.root / self.name
 
     def open(self, *, writable: bool = False) -> BinaryIO:
         """Open an existing regular file that belongs to the agent and has no other hard links."""
-        flags = (os.O_RDWR if writable else os.O_RDONLY) | os.O_NOFOLLOW | os.O_NONBLOCK
-        with self._parent() as parent:
-            descriptor = os.open(self.path.name, flags, dir_fd=parent)
-        status = os.fstat(descriptor)
-        if not stat.S_ISREG(status.st_mode) or status.st_nlink != 1 or self.uid not in (None, status.st_uid):
-            os.close(descriptor)
-            raise PermissionError(errno.EPERM, "not a regular file of the agent's user", str(self.path))
+        descriptor = self.directory.call(operations.open_file, self.name, self.directory.owner, writable)
         return open(descriptor, "r+b" if writable else "rb")
+
+    def measure(self) -> int | None:
+        """Return the entry's size, or None if there is none or it cannot be reached."""
+        with suppress(OSError):
+            return self.directory.call(operations.measure, self.name)
+        return None
+
+    def exists(self) -> bool:
+        """Return whether there is an entry of any type."""
+        return self.measure() is not None
 
     def create(self, data: bytes, *, mode: int = 0o600) -> None:
         """Create the file and its directories for the agent. Raises FileExistsError if the name is taken."""
-        with self._parent(create=True) as parent:
-            descriptor = os.open(self.path.name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=parent)
-        with open(descriptor, "wb") as file:
-            self._assign(descriptor)
+        with open(self.directory.call(operations.create_file, self.name, self.directory.owner, mode), "wb") as file:
             file.write(data)
 
     def link_to(self, target: str) -> None:
         """Make the name a symbolic link, or remove the link if `target` is empty. Anything but a link is kept."""
-        with suppress(FileNotFoundError), self._parent(create=bool(target)) as parent:
-            with suppress(OSError):
-                os.readlink(self.path.name, dir_fd=parent)
-                os.unlink(self.path.name, dir_fd=parent)
-            if target:
-                with suppress(FileExistsError):
-                    os.symlink(target, self.path.name, dir_fd=parent)
+        self.directory.call(operations.replace_link, self.name, self.directory.owner, target)
 
     def replace(self, data: bytes) -> None:
         """Create the file in place of any file or link with its name."""
         with suppress(FileNotFoundError):
-            self.unlink()
+            self.remove()
         self.create(data)
 
-    def unlink(self) -> None:
+    def remove(self) -> None:
         """Remove the file."""
-        with self._parent() as parent:
-            os.unlink(self.path.name, dir_fd=parent)
+        self.directory.call(operations.remove_file, self.name)
 
-    @contextmanager
-    def _parent(self, *, create: bool = False) -> Iterator[int]:
-        current = os.open(self.root, _DIRECTORY)
-        try:
-            for part in Path(self.name).parts[:-1]:
-                created = False
-                if create:
-                    with suppress(FileExistsError):
-                        os.mkdir(part, dir_fd=current)
-                        created = True
-                previous, current = current, os.open(part, _DIRECTORY | os.O_NOFOLLOW, dir_fd=current)
-                os.close(previous)
-                if created:
-                    self._assign(current)
-            self._require_access(current)
-            yield current
-        finally:
-            os.close(current)
 
-    def _require_access(self, parent: int) -> None:
-        if self.may_access is None:
-            return
-        directory = os.readlink(f"/proc/self/fd/{parent}")
-        if not self.may_access(os.path.join(directory, self.path.name)):
-            raise PermissionError(errno.EPERM, "the file belongs to OAH or to another workspace", str(self.path))
+@dataclass(frozen=True, slots=True)
+class Match:
+    """A file that `Directory.find` has found. `name` matches the pattern, and may lead through a link to `file`."""
 
-    def _assign(self, descriptor: int) -> None:
-        if self.uid is not None:
-            os.fchown(descriptor, self.uid, -1 if self.gid is None else self.gid)
+    name: str
+    file: ConfinedFile
+    size: int
+    modified_ns: int

@@ -104,8 +104,6 @@ class AgentSpec:
         user_rules: The permission settings of a private server's user, for the profile's `options.user_rules`.
         home_files: Texts by path below the home, which are kept up to date. An empty text removes the file.
         home_links: Targets of symbolic links by path below the home. An empty target removes the link.
-        moved_directories: The directories to which `env` moves parts of the home, by their path prefix below it.
-        may_access: Returns whether the worker may open a path for the session. The worker itself has no sandbox.
         own_cwd: Whether `cwd` belongs to the session and is created if missing.
         subdirectory: The path below `cwd` in which the program starts.
     """
@@ -138,8 +136,6 @@ class AgentSpec:
     user_rules: Mapping[str, object] = field(default_factory=dict)
     home_files: Mapping[str, str] = field(default_factory=dict)
     home_links: Mapping[str, str] = field(default_factory=dict)
-    moved_directories: Mapping[str, str] = field(default_factory=dict)
-    may_access: Callable[[str], bool] = lambda path: True
     own_cwd: bool = False
     subdirectory: str | None = None
     uid: int | None = None

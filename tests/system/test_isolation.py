@@ -4,7 +4,9 @@ import json
 import os
 import shlex
 import signal
+import sqlite3
 import subprocess
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -23,6 +25,19 @@ WORKERS = {
     "chart": (CHART, AGENT_USER),
     "landlock": (NO_NAMESPACES, {"TMPDIR": "/var/tmp"}),
 }
+LOGGER = """
+name = "logger"
+kind = "headless"
+argv = ["sh"]
+headless.argv = ["sh", "-c", "{input}"]
+screen.composer.start = "^> "
+options.attachments = "# {value}"
+[signals]
+database = "log.db"
+query = "SELECT row FROM rows"
+prompt = { text = "prompt" }
+end = { when = "prompt" }
+"""
 CONNECT = "perl -MIO::Socket::UNIX -e 'IO::Socket::UNIX->new(shift) or exit 1'"
 WITHOUT_CAPABILITIES = "$(test $UID = 0 && echo setpriv --bounding-set=-all)"
 # Runs its arguments under a Landlock ruleset that handles the removal of files and grants it nowhere.
@@ -116,6 +131,24 @@ def test_agent_reaches_its_project_but_not_oah_or_another_workspace(worker, shor
 
         assert finish(other, other.create_session("exec", cwd=work)["id"], "cat f")["error"]["code"] == "cwd_forbidden"
     assert output(client, client.create_session("exec", cwd=work)["id"], "cat f") == ["x"]
+
+
+@pytest.mark.parametrize("worker", WORKERS)
+def test_attachment_and_log_give_a_session_nothing_that_it_cannot_reach(worker, short_tmp, start_fleet):
+    prefix, env = WORKERS[worker]
+    short_tmp.chmod(0o755)
+    (short_tmp / "d/agents.d").mkdir(parents=True)
+    (short_tmp / "d/agents.d/logger.toml").write_text(LOGGER)
+    with closing(sqlite3.connect(short_tmp / "log.db")) as connection:
+        connection.execute("CREATE TABLE rows (row)")
+    fleet = start_fleet(name="d", api_with_workers=True, lease_seconds=30, env=env, starter=starter(prefix))
+    client = fleet.client
+    [work] = output(client, client.create_session("shell")["id"], "echo x > f; echo $PWD")
+    session = client.create_session("logger", cwd=str(short_tmp))["id"]
+    for name in ("d/admin.key", os.path.relpath(f"{work}/f", short_tmp)):
+        run = client.wait(client.submit(session, "echo read", attachments=[{"name": name}])["id"], timeout=120)
+        assert (run["error"] or {}).get("code") == "input_rejected", run["error"]
+    assert output(client, session, "cp log.db ~ && mkfifo ~/log.db-journal && echo planted") == ["planted"]
 
 
 def find_launchers(fleet):

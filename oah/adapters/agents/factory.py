@@ -10,7 +10,6 @@ from oah.adapters.agents.drivers.base import DriverContext
 from oah.adapters.agents.drivers.command import CommandAgent
 from oah.adapters.agents.drivers.headless import HeadlessAgent
 from oah.adapters.agents.drivers.marker import MarkerAgent
-from oah.adapters.agents.logs.locations import add_locations
 from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.policy.sessions.agent_options import require_support
 from oah.core.policy.sessions.project_config import require_source
@@ -76,7 +75,6 @@ class PtyAgentFactory:
             )
         require_support(profile.name, spec.options, profile.supported_options)
         require_source(profile.name, spec.options, profile.supported_options, has_model=profile.has_model)
-        spec = add_locations(spec, self._context.sandbox)
         agent = _DRIVERS[profile.kind](spec, profile, self._context)
         agent.start()
         return agent

@@ -26,7 +26,7 @@ from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import shared_files_key
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import OahError
-from oah.files.confined import ConfinedFile
+from oah.files.confined import ConfinedFile, Tree
 from oah.ports.blobs import MAX_BYTES
 from oah.ports.homes import PreparedHome
 
@@ -126,7 +126,7 @@ class GitExchange:
     def forget_applied(self, child: SessionId) -> None:
         """See `FileExchange`."""
         with suppress(FileNotFoundError):
-            self._locate_record(child).unlink()
+            self._locate_record(child).remove()
 
     def _merge(self, delegated: Delegated, earlier: bytes, patch: bytes) -> tuple[list[str], list[str]]:
         """Return the paths that were merged, and those with a conflict."""
@@ -164,7 +164,7 @@ class GitExchange:
 
     def _locate_record(self, child: SessionId) -> ConfinedFile:
         user = self._config.user
-        return ConfinedFile(Path(self._place.home), f".oah-applied-{child}", user.uid, user.gid)
+        return Tree(Path(self._place.home), (user.uid, user.gid)).file(f".oah-applied-{child}")
 
     def _read_record(self, child: SessionId) -> tuple[dict[str, Any], bytes]:
         try:

@@ -16,6 +16,7 @@ import oah.testing
 from oah.adapters.agents.drivers.resume import Conversation
 from oah.errors import AgentError
 from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec
+from tests.support.agents.agent_specs import open_files
 from tests.support.harnesses.terminals import bench
 from tests.support.waiting import eventually
 
@@ -67,7 +68,7 @@ def test_conversation_resumes_after_random_kills(tmp_path: Path) -> None:
         if point % 10 == 0:  # Kill and resume ten conversations ten times each.
             home, ref, turns = tmp_path / str(point), None, 0
             home.mkdir()
-        conversation = Conversation(spec(home, ref), TABLES, source="diary")
+        conversation = Conversation(open_files(spec(home, ref)), TABLES, source="diary")
         process = started(home, conversation.begin())
         assert line(process) == "ready", f"point {point}: {conversation.opening}"
         kinds.append(conversation.opening.kind)
@@ -91,14 +92,14 @@ def test_conversation_resumes_after_random_kills(tmp_path: Path) -> None:
 
 def test_conversation_without_id_is_found_by_transcript(tmp_path: Path) -> None:
     """The first attempt was lost before its conversation ID was recorded."""
-    first = Conversation(spec(tmp_path), TABLES, source="diary")
+    first = Conversation(open_files(spec(tmp_path)), TABLES, source="diary")
     process = started(tmp_path, first.begin())
     assert line(process) == "ready"
     say(process, "hello")
     line(process)
     process.kill()
     process.communicate()
-    again = Conversation(spec(tmp_path), TABLES, source="diary")
+    again = Conversation(open_files(spec(tmp_path)), TABLES, source="diary")
     arguments = again.begin()
     assert again.opening.kind in (AgentKind.RESUMED, AgentKind.REPAIRED)
     assert arguments == ("--resume", first.opening.session_ref)
@@ -109,7 +110,7 @@ def test_truncated_transcript_tail_is_saved(tmp_path: Path) -> None:
     record = tmp_path / ".diary" / "-w" / f"{ref}.jsonl"
     record.parent.mkdir(parents=True)
     record.write_text('{"type": "user", "text": "x"}\n{"type": "call", "id": "1"}\n{"ty')
-    conversation = Conversation(spec(tmp_path, ref), TABLES, source="diary")
+    conversation = Conversation(open_files(spec(tmp_path, ref)), TABLES, source="diary")
     conversation.begin()
     assert (conversation.opening.kind, conversation.opening.reason) == (AgentKind.REPAIRED, "record_cut")
     assert record.read_text() == '{"type": "user", "text": "x"}\n'
@@ -124,26 +125,26 @@ def test_transcript_outside_home_is_untouched(tmp_path: Path) -> None:
     victim = outside / f"{ref}.jsonl"
     victim.write_text('{"a": 1}\n{"half')
     (home / ".diary" / "-w").symlink_to(outside)
-    conversation = Conversation(spec(home, ref), TABLES, source="diary")
+    conversation = Conversation(open_files(spec(home, ref)), TABLES, source="diary")
     conversation.begin()
     assert conversation.opening.kind is AgentKind.FRESH
     assert victim.read_text() == '{"a": 1}\n{"half'
     (home / ".diary" / "-x").mkdir()
     (home / ".diary" / "-x" / f"{ref}.jsonl").symlink_to(victim)
-    Conversation(spec(home, ref), TABLES, source="diary").begin()
+    Conversation(open_files(spec(home, ref)), TABLES, source="diary").begin()
     assert victim.read_text() == '{"a": 1}\n{"half'
 
 
 def test_fresh_conversation_reports_reason(tmp_path: Path) -> None:
     ref = "0a1b2c3d-0000-4000-8000-00000000000a"
-    missing = Conversation(spec(tmp_path, ref), TABLES, source="diary")
+    missing = Conversation(open_files(spec(tmp_path, ref)), TABLES, source="diary")
     arguments = missing.begin()
     assert (missing.opening.reason, missing.opening.before) == ("no_record", ref)
     assert arguments == ("--session-id", missing.opening.session_ref) and missing.opening.session_ref != ref
     record = tmp_path / ".diary" / "-w" / f"{ref}.jsonl"
     record.parent.mkdir(parents=True)
     record.write_text('{"bro\n{"type": "user"}\n')
-    broken = Conversation(spec(tmp_path, ref), TABLES, source="diary")
+    broken = Conversation(open_files(spec(tmp_path, ref)), TABLES, source="diary")
     broken.begin()
     assert (broken.opening.kind, broken.opening.reason) == (AgentKind.FRESH, "transcript_broken")
     assert broken.update_ref() == broken.opening.session_ref
@@ -152,14 +153,14 @@ def test_fresh_conversation_reports_reason(tmp_path: Path) -> None:
 def test_early_exit_counts_as_resume_refusal_by_default(tmp_path: Path) -> None:
     """The run reports a fresh start, so it does not fail repeatedly."""
     tables = {"resume": {"argv": ["--continue", "{ref}"]}}
-    conversation = Conversation(spec(tmp_path, "a-name"), tables, source="any")
+    conversation = Conversation(open_files(spec(tmp_path, "a-name")), tables, source="any")
     conversation.begin()
     assert conversation.is_resuming
     with pytest.raises(AgentError) as caught:
         conversation.raise_if_refused("whatever it says")
     assert caught.value.code == RESUME_REFUSED
     with_words = Conversation(
-        spec(tmp_path, "a-name"), {"resume": {**tables["resume"], "refused": ["No such"]}}, source=""
+        open_files(spec(tmp_path, "a-name")), {"resume": {**tables["resume"], "refused": ["No such"]}}, source=""
     )
     with_words.begin()
     with_words.raise_if_refused("the network is away")

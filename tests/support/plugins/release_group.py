@@ -83,6 +83,8 @@ MOVED = (
     "system/test_console.py::test_adding_a_used_name_*",
     # Another case of the same test stays.
     "system/test_isolation.py::*[root*",
+    "system/test_session_places.py::*[*namespaces-None-*",
+    "system/test_session_places.py::*[Landlock-10002-*",
     "system/test_isolation.py::*[ordinary-user]",
     "system/test_isolation.py::test_links_across_mounts_*",
     "system/test_isolation.py::test_landlock_exposes_*",
@@ -208,6 +210,7 @@ KEPT = (
     f"compatibility/test_upgrade_people.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_environments.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_pending.py::*[{PREVIOUS}/postgresql]",
+    f"compatibility/test_upgrade_conversations.py::*[{PREVIOUS}/postgresql]",
     f"system/test_upgrade.py::test_private_server_*[{PREVIOUS}]",
     f"system/test_upgrade.py::test_rolling_*[{PREVIOUS}-fresh]",
     f"system/test_upgrade.py::test_script_*[{PREVIOUS}-current]",

@@ -2,14 +2,14 @@
 
 import json
 import os
-from types import SimpleNamespace
+from dataclasses import replace
 
 import pytest
 
 from oah.adapters.agents.drivers.settings_keys import isolate_from_settings
 from oah.adapters.agents.profiles import load_profiles
 from oah.core.dialogue.launch import Launch
-from oah.core.model.sessions.project_config import NO_CONFIG, ConfigSource
+from tests.support.agents.agent_specs import build_spec, open_files
 
 ISOLATED = {"CLAUDE_CODE_PROVIDER_MANAGED_BY_HOST": "1"}
 TOKEN = {"ANTHROPIC_AUTH_TOKEN": "project"}
@@ -26,13 +26,11 @@ def plan(tmp_path, profiles):
     (tmp_path / ".claude").mkdir()
     (tmp_path / "own").mkdir()
 
-    def plan(agent="claude-code-acp", *, proxy_url="http://127.0.0.1:1", uid=None, **env):
+    def plan(agent="claude-code-acp", *, proxy_url="http://127.0.0.1:1", **env):
         launch = Launch()
         env |= {"ANTHROPIC_API_KEY": "a", "CLAUDE_CONFIG_DIR": str(tmp_path / "own")}
-        spec = SimpleNamespace(cwd=tmp_path, env=env, proxy_url=proxy_url, uid=uid)
-        spec.config_source, spec.trusted_config = ConfigSource.CHECKOUT, NO_CONFIG
-        spec.may_access = lambda path: not path.startswith(f"{tmp_path}/foreign/")
-        isolate_from_settings(launch, profiles[agent], spec)
+        spec = replace(build_spec(tmp_path), env=env, proxy_url=proxy_url)
+        isolate_from_settings(launch, profiles[agent], open_files(spec))
         return launch
 
     return plan
@@ -58,18 +56,14 @@ def test_model_that_the_session_lacks_is_reported(tmp_path, plan):
     assert plan(ANTHROPIC_MODEL="own").warnings == []
 
 
-def test_link_is_not_followed_for_an_agent_of_another_user(tmp_path, plan):
-    (tmp_path / "target").write_text("{}")
+def test_linked_settings_count_as_they_do_for_the_program(tmp_path, plan):
+    (tmp_path / "target").write_text(json.dumps({"env": TOKEN}))
     (tmp_path / LOCAL).symlink_to(tmp_path / "target")
-    assert plan() == Launch()
-    launch = plan(uid=os.getuid())
+    assert plan() == Launch(env=ISOLATED)
+
+
+def test_unreadable_settings_are_ignored_with_a_warning(tmp_path, plan):
+    os.mkfifo(tmp_path / LOCAL)
+    launch = plan()
     assert launch.env == ISOLATED
     assert LOCAL in launch.warnings[0]
-
-
-@pytest.mark.parametrize("link", ["own", ".claude"])
-def test_settings_of_another_workspace_are_not_read(tmp_path, plan, link):
-    (tmp_path / link).rename(tmp_path / "foreign")
-    (tmp_path / link).symlink_to("foreign")
-    (tmp_path / "foreign/settings.json").write_text(json.dumps({"env": TOKEN | {"ANTHROPIC_MODEL": "theirs"}}))
-    assert "ANTHROPIC_MODEL" not in plan().warnings[0]

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import ExitStack, suppress
 from io import FileIO
-from pathlib import Path
+from pathlib import PurePath
 from typing import Any
 
 from acp import RequestError, schema
@@ -38,7 +38,7 @@ class AcpClient:
 
     takes_literal_text = False
 
-    def __init__(self, directory: Path, *, uid: int | None) -> None:
+    def __init__(self, directory: PurePath, *, uid: int | None) -> None:
         """Create the pipes in `directory`. Raises OSError."""
         self.session_id = ""
         self._lock = threading.Lock()

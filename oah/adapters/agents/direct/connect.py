@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable
-from pathlib import Path
+from pathlib import PurePath
 from typing import assert_never
 
 from oah.adapters.agents.direct.claude import STATE_EVENTS_ENV, ClaudeClient
@@ -13,6 +13,7 @@ from oah.adapters.agents.direct.codex import CodexClient
 from oah.adapters.agents.direct.connection import LineConnection
 from oah.adapters.agents.drivers.agent_files import write_private_file
 from oah.adapters.agents.protocol.interface import Connected
+from oah.adapters.agents.session_files import open_scratch
 from oah.core.dialogue.direct.claude_permissions import Site
 from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.core.dialogue.protocol.rules import ProtocolRules
@@ -20,7 +21,7 @@ from oah.ports.agent import AgentSpec
 
 
 def connect(
-    rules: ProtocolRules, spec: AgentSpec, scratch: Path, *, config: Json, mode: str, warn: Callable[[str], None]
+    rules: ProtocolRules, spec: AgentSpec, scratch: PurePath, *, config: Json, mode: str, warn: Callable[[str], None]
 ) -> Connected:
     """See `oah.adapters.agents.protocol.interface.Connect`."""
     match rules.protocol:
@@ -33,7 +34,7 @@ def connect(
             entries = dict(get_object(config, "settings"))
             if spec.own_permissions:  # The user's and the project's files decide.
                 entries.pop("useAutoModeDuringPlan", None)
-            write_private_file(settings, json.dumps(entries), uid=spec.uid)
+            write_private_file(open_scratch(spec, scratch).file(settings.name), json.dumps(entries))
             client = ClaudeClient(
                 LineConnection(scratch, uid=spec.uid),
                 warn,

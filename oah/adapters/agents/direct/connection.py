@@ -6,7 +6,7 @@ import json
 import select
 import threading
 from contextlib import ExitStack, suppress
-from pathlib import Path
+from pathlib import PurePath
 
 import pydantic_core
 
@@ -23,7 +23,7 @@ _KEPT_BYTES = 64 * 1024
 class LineConnection:
     """The worker's ends of the pipes. Data moves only inside `exchange`, so a fast writer is blocked by its pipe."""
 
-    def __init__(self, directory: Path, *, uid: int | None) -> None:
+    def __init__(self, directory: PurePath, *, uid: int | None) -> None:
         """Create the pipes in `directory`. Raises OSError."""
         with ExitStack() as cleanup:
             self._incoming, self._outgoing = pipes.create_pipes(directory, cleanup, uid=uid)

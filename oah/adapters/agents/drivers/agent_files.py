@@ -1,4 +1,4 @@
-"""Create an agent's home, working and scratch directories, and the files it needs at startup."""
+"""Create the files that an agent needs at startup."""
 
 from __future__ import annotations
 
@@ -6,11 +6,10 @@ import json
 import os
 import re
 import shlex
-import shutil
 from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
 
+from oah.adapters.agents.session_files import SessionFiles, open_home
 from oah.core.dialogue.config.program import StartFile
 from oah.errors import AgentError
 from oah.files.confined import ConfinedFile
@@ -22,43 +21,24 @@ _MAX_COPY_BYTES = 64 * 1024 * 1024
 _MANAGED_HEADER = b"# OAH rewrites this file from the user's settings.\n"
 
 
-def create_directories(spec: AgentSpec, scratch: Path) -> None:
-    """Create the agent's directories and assign them to its user. Raises OSError."""
-    home = Path(spec.home)
-    home.mkdir(parents=True, exist_ok=True)
-    cwd = (Path(spec.cwd),) if spec.own_cwd else ()
-    for directory in cwd:
-        directory.mkdir(parents=True, exist_ok=True)
-    scratch.mkdir(parents=True, mode=0o700)
-    if spec.uid is not None:
-        for directory in (home, scratch, *cwd):
-            directory.parent.chmod(0o711)  # allow traversal but not listing
-            os.chown(directory, spec.uid, -1 if spec.gid is None else spec.gid)
-
-
-def write_private_file(path: Path, text: str, *, uid: int | None) -> None:
+def write_private_file(file: ConfinedFile, text: str) -> None:
     """Write a file that only the agent's user can read. Raises AgentError `scratch_unwritable`."""
     try:
-        ConfinedFile(path.parent, path.name, uid).replace(text.encode())
+        file.replace(text.encode())
     except OSError as error:
-        raise AgentError(f"cannot write {path}: {error.strerror}", code="scratch_unwritable") from error
+        raise AgentError(f"cannot write {file.path}: {error.strerror}", code="scratch_unwritable") from error
 
 
-def remove_scratch_dir(scratch: Path) -> None:
-    """Remove the scratch directory if it exists."""
-    shutil.rmtree(scratch, ignore_errors=True)
-
-
-def write_start_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
+def write_start_files(session: SessionFiles, files: Sequence[StartFile]) -> None:
     """Create any missing home files that suppress first-run prompts. Raises AgentError `spawn_failed`."""
     for file in files:
-        target = ConfinedFile(Path(spec.home), file.path, spec.uid, spec.gid)
+        target = session.home.file(file.path)
         if file.replaces:
             _remove_if_unchanged(target, file.replaces.encode())
-        if os.path.lexists(target.path) or (file.if_env and not spec.env.get(file.if_env)):
+        if target.exists() or (file.if_env and not session.spec.env.get(file.if_env)):
             continue
         try:
-            target.create(_render(spec, file))
+            target.create(_render(session, file))
         except NotADirectoryError:
             continue  # A linked directory holds the user's own configuration.
         except OSError as error:
@@ -68,28 +48,28 @@ def write_start_files(spec: AgentSpec, files: Sequence[StartFile]) -> None:
 def update_home_files(spec: AgentSpec) -> None:
     """Write or remove `spec.home_files` and `spec.home_links`. A file from another source is kept. Raises OSError."""
     for path, text in spec.home_files.items():
-        target = ConfinedFile(Path(spec.home), path, spec.uid, spec.gid)
+        target = open_home(spec).file(path)
         with suppress(OSError), target.open() as existing:
             if existing.read(len(_MANAGED_HEADER)) == _MANAGED_HEADER:
-                target.unlink()
+                target.remove()
         if text:
             with suppress(FileExistsError, NotADirectoryError):  # A linked directory holds the user's own files.
                 target.create(_MANAGED_HEADER + os.fsencode(text))
     for path, destination in spec.home_links.items():
         with suppress(NotADirectoryError):
-            ConfinedFile(Path(spec.home), path, spec.uid, spec.gid).link_to(destination)
+            open_home(spec).file(path).link_to(destination)
 
 
 def _remove_if_unchanged(target: ConfinedFile, content: bytes) -> None:
     with suppress(OSError), target.open() as existing:
         if existing.read(len(content) + 1) == content:
-            target.unlink()
+            target.remove()
 
 
-def _render(spec: AgentSpec, file: StartFile) -> bytes:
+def _render(session: SessionFiles, file: StartFile) -> bytes:
+    spec = session.spec
     if file.resume_from and spec.session_ref:
-        history = ConfinedFile(Path(spec.cwd), file.resume_from, spec.uid, may_access=spec.may_access)
-        with suppress(OSError), history.open() as source:
+        with suppress(OSError), session.cwd.file(file.resume_from).open() as source:
             return source.read(_MAX_COPY_BYTES)
 
     def expand(match: re.Match[str]) -> str:

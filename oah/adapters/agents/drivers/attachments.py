@@ -7,10 +7,10 @@ import hashlib
 from dataclasses import dataclass
 from pathlib import Path
 
+from oah.adapters.agents.session_files import SessionFiles
 from oah.core.options import MAX_ATTACHMENT_BYTES, Attachment
 from oah.errors import AgentError
-from oah.files.confined import ConfinedFile
-from oah.ports.agent import AgentSpec, TurnRequest
+from oah.ports.agent import TurnRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,14 +21,16 @@ class AttachedFile:
     data: bytes
 
 
-def load_attachments(spec: AgentSpec, request: TurnRequest) -> list[AttachedFile]:
+def load_attachments(session: SessionFiles, request: TurnRequest) -> list[AttachedFile]:
     """Write inline attachments to the home, and read the others. Raises AgentError `input_rejected`."""
     files = []
     for number, attachment in enumerate(request.options.get("attachments", ()), 1):
         try:
-            files.append(_load(spec, attachment, f"attachments/{request.run_id}/{number}"))
+            files.append(_load(session, attachment, f"attachments/{request.run_id}/{number}"))
         except OSError as error:
-            name = attachment["name"] + ("" if "data" in attachment else f" from the working directory {spec.cwd}")
+            name = attachment["name"] + (
+                "" if "data" in attachment else f" from the working directory {session.cwd.root}"
+            )
             raise AgentError(f"cannot attach {name}: {error.strerror}", code="input_rejected") from None
         if sum(len(file.data) for file in files) > MAX_ATTACHMENT_BYTES:
             raise AgentError(f"the attachments exceed {MAX_ATTACHMENT_BYTES} bytes", code="input_rejected")
@@ -38,12 +40,12 @@ def load_attachments(spec: AgentSpec, request: TurnRequest) -> list[AttachedFile
     return files
 
 
-def _load(spec: AgentSpec, attachment: Attachment, directory: str) -> AttachedFile:
+def _load(session: SessionFiles, attachment: Attachment, directory: str) -> AttachedFile:
     if "data" in attachment:
-        file = ConfinedFile(Path(spec.home), f"{directory}/{attachment['name']}", spec.uid, spec.gid)
+        file = session.home.file(f"{directory}/{attachment['name']}")
         data = base64.b64decode(attachment["data"])
         file.replace(data)
-        return AttachedFile(file.path, data)
-    file = ConfinedFile(Path(spec.cwd), attachment["name"], spec.uid, may_access=spec.may_access)
+        return AttachedFile(Path(file.path), data)
+    file = session.cwd.file(attachment["name"])
     with file.open() as opened:
-        return AttachedFile(file.path, opened.read(MAX_ATTACHMENT_BYTES + 1))
+        return AttachedFile(Path(file.path), opened.read(MAX_ATTACHMENT_BYTES + 1))

@@ -27,6 +27,7 @@ from oah.adapters.agents.host_client.process import PtyProcess
 from oah.adapters.agents.host_client.resource_monitor import cpu_seconds
 from oah.adapters.agents.host_client.spawn_request import DEFAULT_PATH, NONINTERACTIVE_ENV
 from oah.adapters.agents.logs.expressions import compile_signal_rules
+from oah.adapters.agents.session_files import SessionFiles
 from oah.adapters.agents.terminal.idle_pump import IdlePump
 from oah.adapters.agents.terminal.live_view import LiveView, LiveViewRegistry
 from oah.adapters.agents.terminal.matching import Matcher, TerminalEof
@@ -85,6 +86,7 @@ class PtyAgent:
         self.spec, self.profile, self.context = spec, profile, context
         self.nonce = secrets.token_hex(8)
         self.scratch = context.scratch_root / self.nonce
+        self.files = SessionFiles(spec, self.scratch, context.sandbox)
         self.process: PtyProcess | None = None
         self.recording: Recording | None = None
         self._run, self._attempt = spec.run_id, spec.attempt
@@ -94,7 +96,7 @@ class PtyAgent:
         self._attempt_continues = False
         self.steering = SteeringQueue()
         self.signal_rules = compile_signal_rules(profile)
-        self.conversation = Conversation(spec, profile.tables, source=profile.source, signals=self.signal_rules)
+        self.conversation = Conversation(self.files, profile.tables, source=profile.source, signals=self.signal_rules)
 
     @property
     def resume_info(self) -> ResumeInfo:
@@ -116,7 +118,7 @@ class PtyAgent:
     def prepare(self) -> None:
         """Create the home and scratch directories. Raises AgentError `spawn_failed`."""
         try:
-            agent_files.create_directories(self.spec, self.scratch)
+            self.files.create()
             if self.profile.user_settings is not None:
                 user_home.update_links(self.spec, self.profile.user_settings)
             agent_files.update_home_files(self.spec)
@@ -127,7 +129,7 @@ class PtyAgent:
 
     def write_scratch_file(self, name: str, text: str) -> None:
         """Write a scratch file that only the agent can read. Raises AgentError `scratch_unwritable`."""
-        agent_files.write_private_file(self.scratch / name, text, uid=self.spec.uid)
+        agent_files.write_private_file(self.files.scratch.file(name), text)
 
     def spawn(
         self, argv: tuple[str, ...], own: Mapping[str, str] | None = None, *, lossless: bool = False
@@ -445,7 +447,7 @@ class PtyAgent:
 
     def remove_scratch(self) -> None:
         """Remove the scratch directory."""
-        agent_files.remove_scratch_dir(self.scratch)
+        self.files.close()
 
 
 def _expand_placeholders(text: str, values: Mapping[str, str]) -> str:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from pathlib import Path
+from functools import cached_property
 
 from oah.adapters.agents.drivers.agent_files import session_arguments
 from oah.adapters.agents.drivers.attachments import AttachedFile
@@ -29,6 +28,7 @@ from oah.core.dialogue.turn_log import TurnLog
 from oah.core.model.providers.usage import Usage
 from oah.core.parsing.structured_output import format_instruction
 from oah.errors import AgentError
+from oah.files import operations
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 from oah.ports.store.fleet.commands import InputDelivery
 
@@ -65,22 +65,22 @@ class CodingAgent(PtyAgent):
             project_servers=spec.trusted_config.mcp_servers,
         )
         self.launch.add(profile.options.title, spec.conversation_title)
-        self._mount_points: list[Path] = []
+        self._mount_points: list[str] = []
         self._instructions = InstructionUpdates(spec)
-        self._prompt_paths = PromptPaths(spec, profile)
+        self._prompt_paths = PromptPaths(self.files, profile)
         self.stray_turns = StrayTurns(spec, context.telemetry, self.measure_usage)
         self.tool_hook = ToolHook(spec, self.scratch)
         if spec.deny_patterns or (self.signal_rules and f"{{scratch}}/{TOOL_LOG}" in self.signal_rules.extra_files):
             self.launch.add(profile.options.tool_hook)
         if spec.deny_patterns:
             self.launch.add(profile.options.deny_rules)
-        ignore_checkout(self.launch, profile, spec)
+        ignore_checkout(self.launch, profile, self.files)
         rules = {name: value for name, value in spec.user_rules.items() if not (own and name == "defaultMode")}
         is_trusted = profile.kind is not Kind.ACP  # The start files of the other kinds record trust.
         if rules := add_permissions(rules, spec.trusted_config, spec.start_directory, allows=is_trusted):
             self.launch.add(profile.options.user_rules, data=rules)
             self.launch.warnings += warn_of_replaced_rules(spec, profile)
-        isolate_from_settings(self.launch, profile, spec)
+        isolate_from_settings(self.launch, profile, self.files)
         add_provider(self.launch, profile, spec.options, spec.env, spec.proxy_url)
 
     def write_launch_files(self) -> None:
@@ -94,8 +94,8 @@ class CodingAgent(PtyAgent):
             self.write_scratch_file(name, text)
         if (layout := self.profile.user_settings) is not None:
             try:
-                lend_own_settings(self.spec, layout, self.scratch)
-                lend_trusted_config(self.spec, layout, self.scratch)
+                lend_own_settings(self.files, layout)
+                lend_trusted_config(self.files, layout)
             except OSError as error:
                 raise AgentError(f"cannot pass the settings to the agent: {error}", code="spawn_failed") from error
 
@@ -124,12 +124,16 @@ class CodingAgent(PtyAgent):
         """Save a checkpoint before the prompt is sent, and return a reader if the profile describes a log."""
         if not self.conversation.has_checkpoint_for(request):
             self.conversation.save_checkpoint(self._run)
-        paths = (Path(self.spec.cwd, name) for name in self.profile.mount_points)
-        self._mount_points = [path for path in paths if not os.path.lexists(path)]
+        self._mount_points = self._absent_mount_points
         if self.signal_rules is None:
             return None
         ref = self.resume_info.session_ref
-        return SignalReader(self.signal_rules, self.spec, self.scratch, prompt, ref=ref, hook=self.tool_hook)
+        return SignalReader(self.signal_rules, self.files, prompt, ref=ref, hook=self.tool_hook)
+
+    @cached_property
+    def _absent_mount_points(self) -> list[str]:
+        """The profile's mount points that the working directory lacked before the first turn."""
+        return [name for name in self.profile.mount_points if not self.files.cwd.file(name).exists()]
 
     def collect_warnings(self, signals: SignalReader | None, *, used_tools: bool) -> tuple[str, ...]:
         """Return the launch's and the log's warnings, and one if calls may have escaped the deny rules.
@@ -180,9 +184,9 @@ class CodingAgent(PtyAgent):
     def release_resources(self) -> None:
         """Also remove the empty directories that the sandbox of a killed command has left."""
         self.stray_turns.settle()
-        for path in self._mount_points:
+        for name in self._mount_points:
             with suppress(OSError):
-                path.rmdir()
+                self.files.cwd.call(operations.remove_directory, name)
         super().release_resources()
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from dataclasses import replace
 from datetime import timedelta
-from pathlib import Path
+from pathlib import PurePath
 
 from oah.adapters.agents.drivers.agent_files import session_arguments, write_start_files
 from oah.adapters.agents.drivers.attachments import load_attachments
@@ -76,7 +76,7 @@ class HeadlessAgent(CodingAgent):
         self.prepare()
         self.begin_recording()
         try:
-            write_start_files(self.spec, self.rules.files)
+            write_start_files(self.files, self.rules.files)
             self.write_launch_files()
             self.conversation.begin()
             if self.conversation.is_resuming:
@@ -90,7 +90,7 @@ class HeadlessAgent(CodingAgent):
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         try:
-            request = self.extend_prompt(self.conversation.mark_repeat(request), load_attachments(self.spec, request))
+            request = self.extend_prompt(self.conversation.mark_repeat(request), load_attachments(self.files, request))
         except AgentError as error:
             return self.fail_turn(error)
         text = self._sanitize_input(request.input, command=request.command)
@@ -150,11 +150,11 @@ class HeadlessAgent(CodingAgent):
         while not monitor.poll_finished():
             if isinstance(matcher.expect([]), TerminalEof):
                 process.wait(timedelta(seconds=SLICE_SECONDS))
-            last_size = _report_progress(stdout_path, last_size, monitor)
+            last_size = _report_progress(self.files.scratch.file(STDOUT_FILE), last_size, monitor)
             _read_log(signals, control, monitor, collector)
         self.drain(matcher)
         _read_log(signals, control, monitor, collector, force=True)
-        stdout = _read_stdout(ConfinedFile(self.scratch, STDOUT_FILE, self.spec.uid))
+        stdout = _read_stdout(self.files.scratch.file(STDOUT_FILE))
         facts = self.collect_facts(monitor)
         if self._was_resume_refused(facts, stderr.text() + stdout) and process.wait_empty(_TREE_EXIT_TIMEOUT):
             return None
@@ -167,7 +167,7 @@ class HeadlessAgent(CodingAgent):
         warnings += warn_of_missing_log(result, signals, request)
         return self.conclude_turn(replace(result, warnings=warnings), signals)
 
-    def _build_argv(self, text: str, answer: Path) -> tuple[str, ...]:
+    def _build_argv(self, text: str, answer: PurePath) -> tuple[str, ...]:
         rules = self._headless
         argv = rules.resume if self._ref is not None and rules.resume else rules.argv
         filled = [part.replace("{ref}", self._ref or "").replace("{input}", text) for part in argv]
@@ -291,11 +291,9 @@ def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, diag
     )
 
 
-def _report_progress(answer: Path, seen: int, monitor: TurnMonitor) -> int:
+def _report_progress(answer: ConfinedFile, seen: int, monitor: TurnMonitor) -> int:
     """Report growth of the stdout file as progress and return its size."""
-    try:
-        size = answer.stat().st_size
-    except OSError:
+    if (size := answer.measure()) is None:
         return seen
     if size > seen:
         monitor.observe_output(f"{size} bytes\n")

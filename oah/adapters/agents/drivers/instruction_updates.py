@@ -13,12 +13,11 @@ import json
 import logging
 from contextlib import suppress
 from dataclasses import asdict, replace
-from pathlib import Path
 
+from oah.adapters.agents.session_files import open_home
 from oah.core.dialogue.instructions import KnownInstructions, format_update, join_instructions
 from oah.core.dialogue.protocol.fields import get_text
 from oah.errors import Unavailable
-from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec, TurnRequest, TurnResult, TurnStatus
 
 UNDELIVERED_WARNING = "the agent's instructions have changed, but only a prompt that is not a command can carry them"
@@ -33,7 +32,7 @@ class InstructionUpdates:
 
     def __init__(self, spec: AgentSpec) -> None:
         self._spec = spec
-        self._file = ConfinedFile(Path(spec.home), _FILE, spec.uid, spec.gid)
+        self._file = open_home(spec).file(_FILE)
         self._known: KnownInstructions | None = None
         """None until the first turn."""
         self._sent: KnownInstructions | None = None
@@ -98,7 +97,7 @@ class InstructionUpdates:
         try:
             if known == _NONE:
                 with suppress(FileNotFoundError):
-                    self._file.unlink()
+                    self._file.remove()
             else:
                 self._file.replace(json.dumps(asdict(known)).encode())
         except OSError as error:

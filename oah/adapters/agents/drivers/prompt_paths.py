@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import os
 from collections import deque
 from functools import cache
+from pathlib import PurePath
 
+from oah.adapters.agents.host.sandbox import file_server
+from oah.adapters.agents.session_files import SessionFiles
 from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.dialogue.input import mentions
 from oah.core.dialogue.input.injection import sanitize_input
-from oah.ports.agent import AgentSpec
 
 ESCAPED_WARNING = (
     "the text names a file with @, so OAH put a backslash before it; the agent can read the file with its own tool"
@@ -21,8 +22,8 @@ IMAGE_WARNING = "a line ends with an image's path, which this program may have r
 class PromptPaths:
     """Applies a profile's `options.mentions` to each text for one agent. Thread-safe."""
 
-    def __init__(self, spec: AgentSpec, profile: Profile) -> None:
-        self._spec = spec
+    def __init__(self, files: SessionFiles, profile: Profile) -> None:
+        self._files = files
         self._profile = profile
         self._warnings: deque[str] = deque()
 
@@ -46,9 +47,8 @@ class PromptPaths:
         return tuple(dict.fromkeys(self._warnings.popleft() for _ in range(len(self._warnings))))
 
     def _list_names(self, directory: str) -> frozenset[str] | None:
+        place = self._files.reach(PurePath(self._files.spec.start_directory, directory))
         try:
-            return frozenset(
-                map(mentions.normalize_name, os.listdir(os.path.join(self._spec.start_directory, directory)))
-            )
+            return frozenset(map(mentions.normalize_name, place.call(file_server.list_names)))
         except OSError:
             return None

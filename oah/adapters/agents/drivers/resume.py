@@ -12,19 +12,15 @@ Two screen sessions that share a transcript directory cannot be told apart if th
 
 from __future__ import annotations
 
-import errno
 import os
-import stat
 import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache
-from pathlib import Path
 from typing import Any
 
 from oah.adapters.agents.logs.checkpoint import Checkpoint, Rewind
-from oah.adapters.agents.logs.locations import confine_record, locate_records
+from oah.adapters.agents.session_files import SessionFiles
 from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.conversation import parse_resume_rules
 from oah.core.dialogue.config.signals import SignalRules
@@ -37,8 +33,8 @@ from oah.core.dialogue.transcripts.resume_rules import (
 )
 from oah.core.dialogue.transcripts.validation import TranscriptState, TranscriptValidation, validate_transcript
 from oah.errors import AgentError
-from oah.files.confined import ConfinedFile
-from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo, TurnRequest
+from oah.files.confined import ConfinedFile, Match
+from oah.ports.agent import RESUME_REFUSED, AgentKind, ResumeInfo, TurnRequest
 
 TAIL_BYTES = 8 * 1024 * 1024
 """Bytes to inspect at the end of a transcript, where an interrupted write leaves damage."""
@@ -57,22 +53,22 @@ class Conversation:
     """
 
     def __init__(
-        self, spec: AgentSpec, tables: Mapping[str, Any], *, source: str, signals: SignalRules | None = None
+        self, files: SessionFiles, tables: Mapping[str, Any], *, source: str, signals: SignalRules | None = None
     ) -> None:
         found = tables.get("resume")
         self.rules: ResumeRules | None = (
             None if found is None else parse_resume_rules(found, compile_re2, source=source)
         )
-        self._spec = spec
+        self._files = files
+        self._spec = files.spec
         self._has_signals = signals is not None
-        self._home = Path(spec.home)
         self._existing_refs: frozenset[str] = frozenset()
         self._turns = 0
-        self._checkpoint = None if self.rules is None else Checkpoint(spec, self.rules, signals)
+        self._checkpoint = None if self.rules is None else Checkpoint(files, self.rules, signals)
         self._logged_ref: str | None = None
-        self._sizes: dict[Path, int] = {}
+        self._sizes: dict[ConfinedFile, int] = {}
         """Transcript sizes at the start of the turn."""
-        self.opening = ResumeInfo(reason=spec.fresh_because, resumable=self.rules is not None)
+        self.opening = ResumeInfo(reason=self._spec.fresh_because, resumable=self.rules is not None)
 
     @property
     def is_resuming(self) -> bool:
@@ -111,19 +107,17 @@ class Conversation:
 
     def _is_shared(self) -> bool:
         """Return whether transcripts are outside the home, where the newest may belong to another session."""
-        return (
-            self.rules is not None and locate_records(self._spec, self.rules.record, self.rules.root)[0] != self._home
-        )
+        rules = self.rules
+        return rules is not None and self._files.locate_records(rules.record, rules.root)[0] != self._files.home
 
-    def _select(self, rules: ResumeRules, records: dict[str, Path]) -> tuple[str, ...]:
+    def _select(self, rules: ResumeRules, records: dict[str, Match]) -> tuple[str, ...]:
         ref = self._spec.session_ref or (None if self._is_shared() else _newest(records))
         if ref is None or not is_valid_session_ref(ref):
             return self._start_fresh("first" if ref is None else "refused", before=None)
         if rules.record:
-            path = records.get(ref)
-            if path is None:
+            if ref not in records:
                 return self._start_fresh("no_record", before=ref)
-            validation = self._validate_and_repair(path)
+            validation = self._validate_and_repair(records[ref].file)
             if validation.state is TranscriptState.BROKEN:
                 return self._start_fresh("transcript_broken", before=ref)
             if validation.state is TranscriptState.CUT:
@@ -186,32 +180,23 @@ class Conversation:
     def _mark_resumed(self, kind: AgentKind, ref: str, reason: str | None) -> None:
         self.opening = ResumeInfo(kind=kind, reason=reason, session_ref=ref, resumable=True)
 
-    def _find_transcripts(self, record: str = "") -> dict[str, Path]:
-        """Return transcript paths by reference, oldest first.
+    def _find_transcripts(self, record: str = "") -> dict[str, Match]:
+        """Return the transcripts by reference, oldest first.
 
         File timestamps are coarse. On a tie, the current conversation sorts first, because the other one started later.
         """
         rules = self.rules
         if rules is None or not (record or rules.record):
             return {}
-        found: list[tuple[int, bool, str, Path]] = []
-        may_access = cache(self._spec.may_access)
-        try:
-            base, record = locate_records(self._spec, record or rules.record, rules.root)
-            for path in base.glob(record.replace(REF_PLACEHOLDER, "*")):
-                ref = extract_ref_from_path(record, path.relative_to(base).as_posix())
-                status = path.lstat()
-                if ref is not None and stat.S_ISREG(status.st_mode) and may_access(str(path.parent)):
-                    found.append((status.st_mtime_ns, ref != self.opening.session_ref, ref, path))
-                if len(found) >= _MAX_TRANSCRIPTS:
-                    break
-        except OSError:
-            pass  # ignore unreadable transcripts
-        return {ref: path for _, _, ref, path in sorted(found)}
+        directory, pattern = self._files.locate_records(record or rules.record, rules.root)
+        matches = directory.find(pattern.replace(REF_PLACEHOLDER, "*"), limit=_MAX_TRANSCRIPTS)
+        found = [(ref, each) for each in matches if (ref := extract_ref_from_path(pattern, each.name)) is not None]
+        current = self.opening.session_ref
+        return dict(sorted(found, key=lambda pair: (pair[1].modified_ns, pair[0] != current, pair[0], pair[1].name)))
 
     def _latest_ref(self, known: str | None) -> str | None:
         """Return the newest transcript's reference, unless it is another conversation that predates this agent."""
-        if (self._has_signals or self._spec.moved_directories) and self._is_shared():
+        if (self._has_signals or self._files.moved) and self._is_shared():
             return None
         newest = _newest(self._find_transcripts())
         return None if newest is None or (newest in self._existing_refs and newest != known) else newest
@@ -220,10 +205,7 @@ class Conversation:
 
     def begin_turn(self, rules: TranscriptReplyRules) -> None:
         """Record the transcript sizes so that earlier content is excluded from this turn's reply."""
-        self._sizes.clear()
-        for path in self._find_transcripts(rules.file).values():
-            with suppress(OSError):
-                self._sizes[path] = path.lstat().st_size
+        self._sizes = {each.file: each.size for each in self._find_transcripts(rules.file).values()}
 
     def find_reply(self, text: str, shown: str, rules: TranscriptReplyRules) -> str | None:
         """Return this turn's full reply to `text` from the transcript.
@@ -231,7 +213,7 @@ class Conversation:
         Newly created transcripts are searched if the known one has no match. Returns None unless exactly one reply ends
         with `shown`.
         """
-        records = self._find_transcripts(rules.file)
+        records = {ref: each.file for ref, each in self._find_transcripts(rules.file).items()}
         known = self.opening.session_ref
         known_paths = [path for ref, path in records.items() if ref == known]
         found = [reply for path in known_paths if (reply := self._read_reply(path, text, shown, rules)) is not None]
@@ -242,11 +224,10 @@ class Conversation:
             found = [reply for path in new if (reply := self._read_reply(path, text, shown, rules)) is not None]
         return found[0] if len(found) == 1 else None
 
-    def _read_reply(self, path: Path, text: str, shown: str, rules: TranscriptReplyRules) -> str | None:
+    def _read_reply(self, transcript: ConfinedFile, text: str, shown: str, rules: TranscriptReplyRules) -> str | None:
         try:
-            with self._confine(path).open() as file:
-                status = os.fstat(file.fileno())
-                begin = max(status.st_size - TAIL_BYTES, self._sizes.get(path, 0))
+            with transcript.open() as file:
+                begin = max(file.seek(0, os.SEEK_END) - TAIL_BYTES, self._sizes.get(transcript, 0))
                 file.seek(max(begin - 1, 0))  # start one byte early so that only an earlier line is skipped
                 return extract_transcript_reply(file.read(TAIL_BYTES + 1), text, shown, rules, partial=begin > 0)
         except OSError:
@@ -254,13 +235,12 @@ class Conversation:
 
     # Validation and repair
 
-    def _validate_and_repair(self, path: Path) -> TranscriptValidation:
+    def _validate_and_repair(self, transcript: ConfinedFile) -> TranscriptValidation:
         """Validate the transcript and truncate any damaged tail, saving the removed bytes next to it."""
         assert self.rules is not None
-        if path.suffix != ".jsonl":
+        if transcript.path.suffix != ".jsonl":
             return TranscriptValidation(TranscriptState.SOUND, 0)
         try:
-            transcript = self._confine(path)
             with transcript.open(writable=True) as file:
                 status = os.fstat(file.fileno())
                 begin = max(status.st_size - TAIL_BYTES, 0)
@@ -279,16 +259,6 @@ class Conversation:
         except OSError as error:
             return TranscriptValidation(TranscriptState.BROKEN, 0, f"the transcript cannot be read: {error.strerror}")
 
-    def _confine(self, path: Path) -> ConfinedFile:
-        """Return a transcript's file. Raises OSError if a link leads out of the transcripts' directory."""
-        assert self.rules is not None
-        base, _ = locate_records(self._spec, self.rules.record, self.rules.root)
-        real_base = os.path.realpath(base)
-        real_path = Path(os.path.realpath(path.parent), path.name)
-        if not real_path.is_relative_to(real_base):
-            raise PermissionError(errno.EPERM, "a link leads out of its directory", str(path))
-        return confine_record(self._spec, base, real_path.relative_to(real_base).as_posix())
-
 
 def _back_up_tail(transcript: ConfinedFile, tail: bytes) -> None:
     """Save removed bytes in a sibling file that programs will not mistake for a transcript."""
@@ -298,5 +268,5 @@ def _back_up_tail(transcript: ConfinedFile, tail: bytes) -> None:
             return
 
 
-def _newest(records: dict[str, Path]) -> str | None:
+def _newest(records: dict[str, Match]) -> str | None:
     return next(reversed(records), None)

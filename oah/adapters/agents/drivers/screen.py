@@ -99,7 +99,7 @@ class ScreenAgent(CodingAgent):
         self.prepare()
         self.begin_recording()
         try:
-            write_start_files(self.spec, self.rules.files)
+            write_start_files(self.files, self.rules.files)
             self.write_launch_files()
             arguments = (*self.launch.argv, *self.conversation.begin(), *session_arguments(self.spec))
             process = self.spawn((*self.profile.argv, *arguments), self.launch.env)
@@ -189,7 +189,7 @@ class ScreenAgent(CodingAgent):
         self._idle = False
         try:
             self.write_run_env(request.env)
-            files = load_attachments(self.spec, request)
+            files = load_attachments(self.files, request)
         except AgentError as error:
             return self.fail_turn(error)
         request = self.extend_prompt(self.conversation.mark_repeat(request), files)

@@ -3,22 +3,22 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
-from pathlib import Path
+from pathlib import PurePath
 
+from oah.adapters.agents.host.sandbox import file_server
+from oah.adapters.agents.session_files import SessionFiles
 from oah.core.dialogue.config.profile import Profile, build_provider_rules
 from oah.core.dialogue.launch import Launch
 from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.files.confined import ConfinedFile
-from oah.ports.agent import AgentSpec
 
 _MAX_SETTINGS_BYTES = 4 * 1024 * 1024
 
 
-def isolate_from_settings(launch: Launch, profile: Profile, spec: AgentSpec) -> None:
+def isolate_from_settings(launch: Launch, profile: Profile, files: SessionFiles) -> None:
     """Make the program ignore the provider variables in its settings files, if those may contain an API key.
 
     A session that uses OAH's proxy gives the program a placeholder key. A key in a settings file would override that
@@ -27,13 +27,14 @@ def isolate_from_settings(launch: Launch, profile: Profile, spec: AgentSpec) -> 
 
     The profile's `proxy.pin` cannot override the key instead, because that would put the placeholder on a command line.
     """
+    spec = files.spec
     if spec.proxy_url is None or profile.proxy is None or profile.proxy.isolate is None:
         return
     rules = build_provider_rules(profile)
     keys = {*rules.keys, *resolve_provider(rules, spec.env).kind.keys}
     variables: Json = {}
     unreadable = []
-    for file in _list_files(profile, spec):
+    for file in _list_files(profile, files):
         if (found := _read_variables(file)) is None:
             unreadable.append(f"the provider variables in {file.name}")
         else:
@@ -51,29 +52,23 @@ def isolate_from_settings(launch: Launch, profile: Profile, spec: AgentSpec) -> 
         )
 
 
-def _list_files(profile: Profile, spec: AgentSpec) -> Iterator[ConfinedFile]:
+def _list_files(profile: Profile, files: SessionFiles) -> Iterator[ConfinedFile]:
+    spec = files.spec
     layout = profile.user_settings
     if layout is None:
         return
     if directory := spec.env.get(layout.variable):
-        yield ConfinedFile(Path(directory), "settings.json", spec.uid, may_access=spec.may_access)
+        yield files.reach(PurePath(spec.start_directory, directory)).file("settings.json")
     for name in () if spec.config_source.ignores_checkout else ("settings.json", "settings.local.json"):
-        yield ConfinedFile(Path(spec.cwd), f"{layout.directory}/{name}", spec.uid, may_access=spec.may_access)
+        yield files.cwd.file(f"{layout.directory}/{name}")
 
 
 def _read_variables(file: ConfinedFile) -> Json | None:
-    """Return the `env` table of a settings file. Return None if the worker cannot safely open it, as with a link."""
+    """Return the `env` table of a settings file in a place, or None if the file cannot be read."""
     try:
-        # An agent with the worker's own user can read every file that `may_access` allows.
-        readable = file if file.uid is not None else _follow_links(file)
-        with readable.open() as opened:
-            return get_object(json.loads(opened.read(_MAX_SETTINGS_BYTES)), "env")
+        content = file.directory.call(file_server.read_through_links, file.name, _MAX_SETTINGS_BYTES)
+        return get_object(json.loads(content), "env")
     except (FileNotFoundError, ValueError, RecursionError):
         return {}
     except OSError:
         return None
-
-
-def _follow_links(file: ConfinedFile) -> ConfinedFile:
-    target = Path(os.path.realpath(file.path))
-    return ConfinedFile(target.parent, target.name, may_access=file.may_access)

@@ -10,12 +10,11 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, replace
-from pathlib import Path
 
 from oah.adapters.agents.logs.reader import SignalReader
+from oah.adapters.agents.session_files import open_home
 from oah.core.dialogue.turn_log import TurnLog
 from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage, sum_usage
-from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec, TurnResult
 from oah.ports.telemetry import Telemetry
 
@@ -35,7 +34,7 @@ class StrayTurns:
         self._spec = spec
         self._telemetry = telemetry
         self._measure = measure
-        self._file = ConfinedFile(Path(spec.home), _FILE, spec.uid, spec.gid)
+        self._file = open_home(spec).file(_FILE)
         self._signals: SignalReader | None = None
         self._known_begins = 0
         self._has_unmeasured_turns = False
@@ -76,7 +75,7 @@ class StrayTurns:
         if usage is None:
             return result
         with suppress(OSError):
-            self._file.unlink()
+            self._file.remove()
         return replace(result, usage=sum_usage([result.usage, usage]), warnings=(*result.warnings, STRAY_TURN_WARNING))
 
     def _add(self, usage: Usage) -> None:

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 from typing import Any
 
+from oah.adapters.agents.host.sandbox import file_server
+from oah.adapters.agents.session_files import SessionFiles, open_home, remove_tree
 from oah.core.dialogue.launch import format_toml_file, merge_config
 from oah.core.dialogue.user_configuration import add_beneath
 from oah.core.model.sessions.project_config import ProjectFile
@@ -45,7 +45,7 @@ def update_links(spec: AgentSpec, layout: SettingsLayout) -> None:
             _move(entry(f"{_KEPT}/{name}"), entry(name))
     remove_own_rules(spec, layout)
     with suppress(OSError):
-        entry(_PROJECT_RULES).unlink()
+        entry(_PROJECT_RULES).remove()
     if spec.user is None:
         return
     own = spec.own_permissions
@@ -60,51 +60,55 @@ def update_links(spec: AgentSpec, layout: SettingsLayout) -> None:
             entry(name).link_to(target)
 
 
-def lend_own_settings(spec: AgentSpec, layout: SettingsLayout, scratch: Path) -> None:
+def lend_own_settings(session: SessionFiles, layout: SettingsLayout) -> None:
     """Give the program the user's settings and decisions about trust as its user-level files. Raises OSError."""
+    spec = session.spec
     if (own := spec.own_permissions) is None:
         return
     settings = add_beneath({}, own.settings, f"{spec.home}/{layout.directory}")
     projects = {"projects": dict(own.projects)}
     if layout.format == "prefix_rules":
-        files = _format_settings(spec, layout, settings | projects)
+        files = _format_settings(session, layout, settings | projects)
     else:
         state = ProjectFile(json.dumps(projects).encode())
-        files = {**_format_settings(spec, layout, settings), f"{layout.directory}.json": state}
-    _lend(spec, layout, scratch, files)
+        files = {**_format_settings(session, layout, settings), f"{layout.directory}.json": state}
+    _lend(session, layout, files)
 
 
-def lend_trusted_config(spec: AgentSpec, layout: SettingsLayout, scratch: Path) -> None:
+def lend_trusted_config(session: SessionFiles, layout: SettingsLayout) -> None:
     """Give the program the trusted branch's settings, rules and skills as its user-level files. Raises OSError."""
-    config = spec.trusted_config
+    config = session.spec.trusted_config
     if config.rules:  # The program would skip a link.
-        _locate(spec, layout, _PROJECT_RULES).replace(config.rules.encode())
-    if files := {**config.files, **(_format_settings(spec, layout, config.settings) if config.settings else {})}:
-        _lend(spec, layout, scratch, files)
+        _locate(session.spec, layout, _PROJECT_RULES).replace(config.rules.encode())
+    if files := {**config.files, **(_format_settings(session, layout, config.settings) if config.settings else {})}:
+        _lend(session, layout, files)
 
 
-def _format_settings(spec: AgentSpec, layout: SettingsLayout, entries: Mapping[str, Any]) -> dict[str, ProjectFile]:
+def _format_settings(
+    session: SessionFiles, layout: SettingsLayout, entries: Mapping[str, Any]
+) -> dict[str, ProjectFile]:
     if layout.format != "prefix_rules":
         return {"settings.json": ProjectFile(json.dumps(entries).encode())}
-    return {"config.toml": ProjectFile(format_toml_file(merge_config(_read_config(spec, layout), entries)).encode())}
+    return {"config.toml": ProjectFile(format_toml_file(merge_config(_read_config(session, layout), entries)).encode())}
 
 
-def _read_config(spec: AgentSpec, layout: SettingsLayout) -> dict[str, Any]:
+def _read_config(session: SessionFiles, layout: SettingsLayout) -> dict[str, Any]:
     """Return the session's own `config.toml`, which names its provider. It may be a link to the user's."""
-    linked = spec.home_links.get(f"{layout.directory}/config.toml")
-    with (
-        suppress(FileNotFoundError, ValueError),
-        open(linked, "rb") if linked else _locate(spec, layout, "config.toml").open() as file,
-    ):
-        return dict(json.loads(json.dumps(tomllib.loads(file.read(_MAX_FILE_BYTES).decode()), default=str)))
+    with suppress(FileNotFoundError, ValueError):
+        if linked := session.spec.home_links.get(f"{layout.directory}/config.toml"):
+            content = session.reach("/").call(file_server.read_through_links, linked, _MAX_FILE_BYTES)
+        else:
+            with _locate(session.spec, layout, "config.toml").open() as file:
+                content = file.read(_MAX_FILE_BYTES)
+        return dict(json.loads(json.dumps(tomllib.loads(content.decode()), default=str)))
     return {}
 
 
-def _lend(spec: AgentSpec, layout: SettingsLayout, scratch: Path, files: Mapping[str, ProjectFile]) -> None:
+def _lend(session: SessionFiles, layout: SettingsLayout, files: Mapping[str, ProjectFile]) -> None:
     """Put the files in the program's directory until the next `update_links`. A skill's directory gets one link."""
-    entry = partial(_locate, spec, layout)
+    entry = partial(_locate, session.spec, layout)
     for name, file in files.items():
-        lent = ConfinedFile(scratch, f"{_LENT}/{name}", spec.uid, spec.gid)
+        lent = session.scratch.file(f"{_LENT}/{name}")
         lent.create(file.data, mode=0o700 if file.is_executable else 0o600)
     links = dict.fromkeys("/".join(name.split("/")[:2]) for name in files)
     entry(_LIST).replace(os.fsencode("\0".join(dict.fromkeys((*_take_list(entry(_LIST)), *links)))))
@@ -113,23 +117,23 @@ def _lend(spec: AgentSpec, layout: SettingsLayout, scratch: Path, files: Mapping
         if "/" not in name:
             with suppress(FileNotFoundError):
                 _move(entry(name), entry(f"{_KEPT}/{name}"))
-        entry(name).link_to(str(scratch / _LENT / name))
+        entry(name).link_to(str(session.scratch.root / _LENT / name))
 
 
 def _move(source: ConfinedFile, target: ConfinedFile) -> None:
     with source.open() as file:
         target.replace(file.read(_MAX_FILE_BYTES))
-    source.unlink()
+    source.remove()
 
 
 def _locate(spec: AgentSpec, layout: SettingsLayout, name: str) -> ConfinedFile:
-    return ConfinedFile(Path(spec.home), f"{layout.directory}/{name}", spec.uid, spec.gid)
+    return open_home(spec).file(f"{layout.directory}/{name}")
 
 
 def remove_own_rules(spec: AgentSpec, layout: SettingsLayout) -> None:
     """Delete the copy of the user's allow rules. Once the program has read it, no snapshot or fork must get it."""
     with suppress(OSError):
-        _locate(spec, layout, _OWN_RULES).unlink()
+        _locate(spec, layout, _OWN_RULES).remove()
 
 
 def _take_list(file: ConfinedFile) -> list[str]:
@@ -137,7 +141,7 @@ def _take_list(file: ConfinedFile) -> list[str]:
     try:
         with file.open() as opened:
             names = os.fsdecode(opened.read(_MAX_LIST_BYTES)).split("\0")
-        file.unlink()
+        file.remove()
     except OSError:
         return []
     return [name for name in names if not {"", ".", ".."} & set(name.split("/"))]
@@ -145,13 +149,9 @@ def _take_list(file: ConfinedFile) -> list[str]:
 
 def remove_saved_variables(spec: AgentSpec, layout: SettingsLayout) -> None:
     """Delete the copies of its environment that a program keeps for its shell, and leaves behind if it is killed."""
-    with suppress(OSError):
-        directory = os.open(Path(spec.home, layout.directory), os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-        try:
-            for name in _SHELL_STATE:
-                shutil.rmtree(name, ignore_errors=True, dir_fd=directory)
-        finally:
-            os.close(directory)
+    for name in _SHELL_STATE:
+        with suppress(OSError):
+            open_home(spec).call(remove_tree, f"{layout.directory}/{name}")
 
 
 def build_variables(spec: AgentSpec, layout: SettingsLayout | None, worker_path: str) -> dict[str, str]:

@@ -11,17 +11,18 @@ import json
 import logging
 from dataclasses import replace
 from enum import Enum, auto
-from pathlib import Path
+from pathlib import PurePath
 from typing import Any
 
 from oah.adapters.agents.logs.files import MAX_READ_BYTES, FileTail, LogFiles
+from oah.adapters.agents.session_files import SessionFiles
 from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
 from oah.core.dialogue.turn_log import TurnLog
 from oah.core.model.storage.checkpoint import OpenTurn
 from oah.files.confined import ConfinedFile
-from oah.ports.agent import AgentSpec, TurnRequest
+from oah.ports.agent import TurnRequest
 
 REPEAT_NOTE = " (An earlier attempt at this request was interrupted. Continue it, and do not redo finished steps.)"
 _FILE = ".oah-checkpoint.json"
@@ -41,13 +42,13 @@ class Rewind(Enum):
 class Checkpoint:
     """The state of a session's conversation before its latest turn."""
 
-    def __init__(self, spec: AgentSpec, resume: ResumeRules, signals: SignalRules | None) -> None:
-        self._spec, self._signals = spec, signals
-        self._file = ConfinedFile(Path(spec.home), _FILE, spec.uid, spec.gid)
+    def __init__(self, files: SessionFiles, resume: ResumeRules, signals: SignalRules | None) -> None:
+        self._spec, self._signals = files.spec, signals
+        self._file = files.home.file(_FILE)
         self._saved: dict[str, Any] = {}
         self._kept_run: str | None = None
         self._turn_starts: dict[ConfinedFile, int] = {}
-        self._logs = LogFiles(spec, Path(spec.home), signals.root if signals else "=".join(resume.root))
+        self._logs = LogFiles(files, signals.root if signals else "=".join(resume.root))
         patterns = (*signals.files, *signals.extra_files) if signals else (resume.record,)
         self._patterns = [each for each in patterns if each and not each.startswith(("{scratch}", "{stdout}"))]
 
@@ -110,7 +111,7 @@ class Checkpoint:
             marks = {name: (max(int(size), 0), digest) for name, (size, digest) in saved["files"].items()}
         except (OSError, LookupError, TypeError, ValueError, AttributeError, OverflowError):
             return Rewind.UNCHANGED
-        moved = {Path(name).name: mark for name, mark in marks.items() if str(self._spec.session_ref) in name}
+        moved = {PurePath(name).name: mark for name, mark in marks.items() if str(self._spec.session_ref) in name}
         files = {
             file: marks.get(file.name) or moved.get(file.path.name, (0, ""))
             for file in self._transcripts(self._spec.session_ref)
@@ -157,7 +158,7 @@ def _truncate(files: dict[ConfinedFile, tuple[int, Any]]) -> bool:
             with file.open(writable=True) as opened:
                 opened.truncate(size)
             if not size:
-                file.unlink()
+                file.remove()
     except (OSError, OverflowError):
         return False
     return bool(files)

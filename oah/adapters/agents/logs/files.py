@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import itertools
 import os
 from collections.abc import Iterable
-from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
-from oah.adapters.agents.logs.locations import confine_record, locate_records
+from oah.adapters.agents.session_files import SessionFiles
 from oah.core.dialogue.transcripts.resume_rules import REF_PLACEHOLDER, extract_ref_from_path
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
-from oah.files.confined import ConfinedFile
-from oah.ports.agent import AgentSpec
+from oah.files.confined import ConfinedFile, Directory
 
 STDOUT_FILE = "answer"
 """The scratch file that receives a headless program's standard output."""
@@ -27,44 +23,36 @@ class LogFiles:
     `root` names the variable that moves the logs, and their default directory, as in `AGENT_HOME=.agent`.
     """
 
-    def __init__(self, spec: AgentSpec, scratch: Path, root: str) -> None:
-        self._spec = spec
-        self._scratch = scratch
+    def __init__(self, files: SessionFiles, root: str) -> None:
+        self.files = files
         variable, _, directory = root.partition("=")
         self._root = (variable, directory)
-        self.shared = os.path.isabs(spec.env.get(variable, ""))
+        self.shared = os.path.isabs(files.spec.env.get(variable, ""))
         """Whether the logs are outside the session's home, where other conversations may also be."""
 
     def find(self, patterns: Iterable[str], ref: str | None = None) -> dict[ConfinedFile, int]:
-        """Return the matching files and their sizes. `ref` restricts them to one conversation."""
-        sizes = {}
-        for root, pattern in map(self._resolve, patterns):
-            with suppress(OSError):
-                for path in itertools.islice(root.glob(pattern.replace(REF_PLACEHOLDER, ref or "*")), _MAX_FILES):
-                    file = self._confine(root, path.relative_to(root).as_posix())
-                    with suppress(FileNotFoundError):
-                        sizes[file] = path.lstat().st_size
-        return sizes
+        """Return the matching files and their sizes, except those behind a link. `ref` selects one conversation."""
+        return {
+            each.file: each.size
+            for directory, pattern in map(self._resolve, patterns)
+            for each in directory.find(pattern.replace(REF_PLACEHOLDER, ref or "*"), limit=_MAX_FILES)
+            if each.name == each.file.name
+        }
 
     def is_moved(self, file: ConfinedFile) -> bool:
         """Return whether a file is below the session's own `HOME` or XDG directory, which others may share."""
-        return file.root != Path(self._spec.home) and str(file.root) in self._spec.moved_directories.values()
+        return file.directory != self.files.home and file.directory in self.files.moved.values()
 
     def ref_of(self, file: ConfinedFile, patterns: Iterable[str]) -> str | None:
         """Return the conversation reference in a file's path, if it has one."""
         refs = (extract_ref_from_path(self._resolve(pattern)[1], file.name) for pattern in patterns)
         return next(filter(None, refs), None)
 
-    def _resolve(self, pattern: str) -> tuple[Path, str]:
+    def _resolve(self, pattern: str) -> tuple[Directory, str]:
         pattern = pattern.replace("{stdout}", "{scratch}/" + STDOUT_FILE)
         if pattern.startswith("{scratch}/"):
-            return self._scratch, pattern.removeprefix("{scratch}/")
-        return locate_records(self._spec, pattern, self._root)
-
-    def _confine(self, root: Path, name: str) -> ConfinedFile:
-        if root == self._scratch:
-            return ConfinedFile(root, name, self._spec.uid, self._spec.gid)
-        return confine_record(self._spec, root, name)
+            return self.files.scratch, pattern.removeprefix("{scratch}/")
+        return self.files.locate_records(pattern, self._root)
 
 
 class FileTail:

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
-from pathlib import Path
 
 from oah.adapters.agents.logs.database import DatabaseSource
 from oah.adapters.agents.logs.files import LogFiles
 from oah.adapters.agents.logs.tool_hook import ToolHook
 from oah.adapters.agents.logs.transcript import TranscriptSource
+from oah.adapters.agents.session_files import SessionFiles
 from oah.core.dialogue.config.signals import SignalRules
 from oah.core.dialogue.turn_log import TurnLog
 from oah.core.model.runs.step import StepOutcome
@@ -45,23 +45,22 @@ class SignalReader:
     def __init__(
         self,
         rules: SignalRules,
-        spec: AgentSpec,
-        scratch: Path,
+        files: SessionFiles,
         prompt: str,
         *,
         ref: str | None,
         hook: ToolHook | None = None,
     ) -> None:
-        files = LogFiles(spec, scratch, rules.root)
+        logs = LogFiles(files, rules.root)
         self.rules = rules
         self.log = TurnLog()
         self._hook = hook
-        self._background_wait = parse_background_wait(spec)
+        self._background_wait = parse_background_wait(files.spec)
         self.changed_at = self._waits_since = self._next_poll = time.monotonic()
         self._source = (
-            DatabaseSource(files, rules, prompt)
+            DatabaseSource(logs, rules, prompt)
             if rules.database
-            else TranscriptSource(files, rules, prompt, ref=ref, cwd=spec.start_directory)
+            else TranscriptSource(logs, rules, prompt, ref=ref, cwd=files.spec.start_directory)
         )
 
     @property

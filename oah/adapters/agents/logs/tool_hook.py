@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import importlib.util
 import json
-import os
 import shlex
 import sys
-from pathlib import Path
+from pathlib import PurePath
 
 from oah.adapters.agents import tool_guard
 from oah.adapters.agents.logs.files import FileTail
+from oah.adapters.agents.session_files import open_scratch
 from oah.core.model.runs.question import MAX_QUESTION_CHARACTERS
 from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 from oah.core.policy.runs.auto_answer import describe_tool_call
-from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec, TurnControl
 
 TOOL_LOG = "tools.jsonl"
@@ -24,9 +23,10 @@ UNENFORCED_WARNING = "deny rules applied only to the calls that the agent asked 
 class ToolHook:
     """The hook of one agent."""
 
-    def __init__(self, spec: AgentSpec, scratch: Path) -> None:
-        self._patterns, self._scratch = spec.deny_patterns, scratch
-        self._denials = FileTail(ConfinedFile(scratch, tool_guard.DENIALS_FILE, spec.uid), 0)
+    def __init__(self, spec: AgentSpec, scratch: PurePath) -> None:
+        self._patterns = spec.deny_patterns
+        self._scratch = open_scratch(spec, scratch)
+        self._denials = FileTail(self._scratch.file(tool_guard.DENIALS_FILE), 0)
 
     def build_files(self) -> dict[str, str]:
         """Return the scratch files of the hook. Exit status 2 refuses a call, also if the check itself fails."""
@@ -34,14 +34,14 @@ class ToolHook:
         if self._patterns:
             re2 = importlib.util.find_spec("re2")
             assert re2 is not None and re2.origin is not None  # a dependency
-            command = (sys.executable, "-IS", tool_guard.__file__, self._scratch, Path(re2.origin).parents[1])
+            command = (sys.executable, "-IS", tool_guard.__file__, self._scratch.root, PurePath(re2.origin).parents[1])
             script += f'printf %s "$call" | {shlex.join(map(str, command))} || exit 2\n'
         return {"guard": script, tool_guard.PATTERNS_FILE: json.dumps(self._patterns)}
 
     @property
     def leaves_rules_unenforced(self) -> bool:
         """Whether there are deny rules, but the program has never run the hook."""
-        return bool(self._patterns) and not os.path.lexists(self._scratch / TOOL_LOG)
+        return bool(self._patterns) and not self._scratch.file(TOOL_LOG).exists()
 
     def report_denials(self, control: TurnControl) -> None:
         """Record new refusals as steps and answers. Call this before reporting the program's own view of them."""

@@ -43,12 +43,12 @@ class TranscriptSource:
 
     def _follow_move(self) -> None:
         """Continue at the same offsets if the conversation has moved, as when the program enters a worktree."""
-        if self.ref is None or (self._transcript is not None and os.path.lexists(self._transcript.path)):
+        if self.ref is None or (self._transcript is not None and self._transcript.exists()):
             return
         known = {file.path.name: file for file in (*self._initial_sizes, *self._tails) if self.ref in file.name}
         for file in self._files.find((*self._rules.files, *self._rules.extra_files), self.ref):
             old = known.get(file.path.name, file)
-            if old != file and not os.path.lexists(old.path):
+            if old != file and not old.exists():
                 self._initial_sizes[file] = self._initial_sizes.pop(old, 0)
                 self._tails[file] = self._tails.pop(old, FileTail(file, self._initial_sizes[file]))
                 self._tails[file].file = file

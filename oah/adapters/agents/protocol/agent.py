@@ -68,7 +68,7 @@ class ProtocolAgent(CodingAgent):
         self._connect = connect
         self._rules = parse_protocol_rules(profile.tables.get("acp", {}), source=profile.source)
         self._meter = UsageMeter(cumulative_tokens=self._rules.cumulative_tokens)
-        self._checkpoint = Checkpoint(spec, self._rules.resume, None)
+        self._checkpoint = Checkpoint(self.files, self._rules.resume, None)
         self._identity = ProgramIdentity()
         self._activity = ProgramActivity(self._rules)
         self._known_starts = 0
@@ -114,7 +114,7 @@ class ProtocolAgent(CodingAgent):
             warning = f"{self.profile.name} ignores OAH_AGENT_ARGS; use options such as --model and --permissions"
             self.launch.warnings.append(warning)
             arguments = []
-        write_start_files(self.spec, parse_start_files(self.profile.tables, source=self.profile.source))
+        write_start_files(self.files, parse_start_files(self.profile.tables, source=self.profile.source))
         self.write_launch_files()
         if spec.fresh_because is None and self._checkpoint.restore() is Rewind.START_OVER:
             spec = replace(spec, fresh_because="rolled_back")
@@ -272,7 +272,7 @@ class ProtocolAgent(CodingAgent):
         self._listener.stop()
         try:
             self.write_run_env(request.env)
-            files = [] if request.continues else load_attachments(self.spec, request)
+            files = [] if request.continues else load_attachments(self.files, request)
             self._stop_stray_turns()
             self.stray_turns.settle()
             if mode := self._mode.begin_turn(request.run_id):
@@ -299,7 +299,7 @@ class ProtocolAgent(CodingAgent):
             steering=self.steering,
             signals=self.begin_logged_turn(request, request.input),
             hook=self.tool_hook,
-            identify=CallDigests(self.spec, self._rules, self.resume_info.session_ref),
+            identify=CallDigests(self.files, self._rules, self.resume_info.session_ref),
             approval=request.approval,
             forbids=self._mode.forbids,
         )

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import os
-from pathlib import Path
+from pathlib import PurePath
 
+from oah.adapters.agents.host.sandbox import session_roots
 from oah.adapters.agents.logs.files import FileTail, LogFiles
+from oah.adapters.agents.session_files import SessionFiles
 from oah.core.dialogue.protocol.fields import get_text
 from oah.core.dialogue.protocol.permissions import PermissionPrompt
 from oah.core.dialogue.protocol.rules import ProtocolRules
-from oah.ports.agent import AgentSpec
 
 _TAIL_BYTES = 1024 * 1024
 
@@ -18,9 +19,9 @@ _TAIL_BYTES = 1024 * 1024
 class CallDigests:
     """Computes a digest of each tool call that asks for permission, so that an answer applies only to that call."""
 
-    def __init__(self, spec: AgentSpec, rules: ProtocolRules, ref: str | None) -> None:
-        self._cwd, self._transcript, self._ref = spec.cwd, rules.transcript, ref
-        self._logs = LogFiles(spec, Path(spec.home), rules.transcript_root)
+    def __init__(self, files: SessionFiles, rules: ProtocolRules, ref: str | None) -> None:
+        self._cwd, self._transcript, self._ref = files.spec.cwd, rules.transcript, ref
+        self._logs = LogFiles(files, rules.transcript_root)
 
     def __call__(self, prompt: PermissionPrompt) -> str:
         """Return the call's digest, or an empty text if it is unknown so far.
@@ -35,7 +36,7 @@ class CallDigests:
         if not os.path.isabs(directory):
             return ""
         # The session's directory can have another path on the next host.
-        path, root = Path(os.path.realpath(directory)), os.path.realpath(self._cwd)
+        path, root = PurePath(session_roots.resolve(directory)), session_roots.resolve(self._cwd)
         return prompt.digest(str(path.relative_to(root) if path.is_relative_to(root) else path))
 
     def _read_directory(self, call_id: str) -> str:

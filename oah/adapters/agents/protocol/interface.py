@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
+from pathlib import PurePath
 from typing import Protocol
 
 from oah.core.dialogue.protocol.fields import Json, get_text
@@ -114,7 +114,7 @@ class Connect(Protocol):
         self,
         rules: ProtocolRules,
         spec: AgentSpec,
-        scratch: Path,
+        scratch: PurePath,
         *,
         config: Json,
         mode: str,

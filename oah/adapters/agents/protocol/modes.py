@@ -6,12 +6,11 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, replace
-from pathlib import Path
 
+from oah.adapters.agents.session_files import open_home
 from oah.core.dialogue.config.options import PermissionsTable
 from oah.core.dialogue.protocol.fields import Json, get_text
 from oah.core.dialogue.protocol.planning import Planning, is_planning
-from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec
 
 _FILE = ".oah-plan-mode.json"
@@ -31,7 +30,7 @@ class SessionMode:
         self._plan_mode = levels.plan.mode if levels.plan else ""
         self._approved_mode = levels.ask.mode if levels.ask else ""
         self._warn = warn
-        self._file = ConfinedFile(Path(spec.home), _FILE, spec.uid, spec.gid)
+        self._file = open_home(spec).file(_FILE)
         self._run_id = spec.run_id
         self._latest: Planning | None = None
         self._is_planning = False
@@ -82,5 +81,5 @@ class SessionMode:
             latest = Planning(get_text(stored, "level"), get_text(stored, "began"), get_text(stored, "ended"))
             if latest.level == self._level and latest.began.isidentifier() and f"_{latest.ended}".isidentifier():
                 return latest
-            self._file.unlink()
+            self._file.remove()
         return None

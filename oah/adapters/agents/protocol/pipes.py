@@ -11,19 +11,19 @@ import os
 import stat
 from contextlib import ExitStack
 from io import FileIO
-from pathlib import Path
+from pathlib import PurePath
 from typing import Any
 
 MAX_MESSAGE_BYTES = 32 * 1024 * 1024
 _REDIRECT_SCRIPT = 'pipes=$1; shift; exec "$@" <"$pipes/acp-in" >"$pipes/acp-out"'
 
 
-def redirect_command(argv: tuple[str, ...], directory: Path) -> tuple[str, ...]:
+def redirect_command(argv: tuple[str, ...], directory: PurePath) -> tuple[str, ...]:
     """Wrap the command so that it uses the pipes in `directory`."""
     return ("/bin/sh", "-c", _REDIRECT_SCRIPT, "sh", str(directory), *argv)
 
 
-def create_pipes(directory: Path, cleanup: ExitStack, *, uid: int | None) -> tuple[FileIO, FileIO]:
+def create_pipes(directory: PurePath, cleanup: ExitStack, *, uid: int | None) -> tuple[FileIO, FileIO]:
     """Create the pipes for the agent's user, and return the worker's non-blocking ends. Raises OSError.
 
     Both ends of each pipe stay open here, so nothing fails before the program has started. The reader never sees EOF.
@@ -51,7 +51,7 @@ async def open_streams(
     return reader, asyncio.StreamWriter(sending, protocol, None, loop)
 
 
-def _open_fifo(path: Path, mode: str, cleanup: ExitStack) -> FileIO:
+def _open_fifo(path: PurePath, mode: str, cleanup: ExitStack) -> FileIO:
     def opener(name: str, flags: int) -> int:
         return os.open(name, flags & os.O_ACCMODE | os.O_NONBLOCK | os.O_NOFOLLOW)
 

@@ -1,7 +1,7 @@
 """Find the places in a prompt at which a program would read a file by itself.
 
-A *mention* is `@` and a path, such as `@../notes.txt`. Claude Code sends a mentioned file to its model without a tool
-call, so no approval and no deny rule applies. Programs differ in where a mention ends, so only its start is examined.
+A *mention* is `@` and a path, such as `@../notes.txt`. Some programs send a mentioned file to their model without a
+tool call, so no approval or deny rule applies. They differ in where a mention ends, so only its start is examined.
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ from oah.adapters.agents.logs.expressions import compile_signal_rules
 from oah.adapters.agents.profiles import load_profiles
 from oah.core.dialogue.turn_log import TurnLog
 from oah.ports.agent import AgentSpec
+from tests.support.agents.agent_specs import open_files
 
 REF = "11111111-1111-1111-1111-111111111111"
 
@@ -46,7 +47,7 @@ def holds_after(tmp_path, monkeypatch):
     monkeypatch.setattr(reader, "time", clock)
     ids = dict.fromkeys(("agent_id", "session_id", "workspace_id", "profile", "worker_id", "run_id"), "x")
     spec = AgentSpec(**ids, attempt=1, cwd=str(tmp_path), home=str(tmp_path), deadline_boottime=0)
-    signals = reader.SignalReader(compile_signal_rules(load_profiles()["claude-code"]), spec, tmp_path, "go", ref=REF)
+    signals = reader.SignalReader(compile_signal_rules(load_profiles()["claude-code"]), open_files(spec), "go", ref=REF)
     transcript = Path(tmp_path, ".claude/projects/work", f"{REF}.jsonl")
     transcript.parent.mkdir(parents=True)
 

@@ -1,11 +1,10 @@
 """A mention that may name a file is escaped or reported, and any other text is left alone."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from oah.adapters.agents.drivers.prompt_paths import ESCAPED_WARNING, IMAGE_WARNING, UNCHECKED_WARNING, PromptPaths
 from oah.adapters.agents.profiles import load_profiles
+from tests.support.agents.agent_specs import build_spec, open_files
 
 PROFILES = load_profiles()
 HANDLING = {
@@ -19,7 +18,7 @@ HANDLING = {
 def open_paths(tmp_path):
     for name in ("app", "Makefile", "my notes.txt", "cafe\u0301"):
         (tmp_path / name).touch()
-    return lambda name, directory=tmp_path: PromptPaths(SimpleNamespace(start_directory=directory), PROFILES[name])
+    return lambda name, directory=tmp_path: PromptPaths(open_files(build_spec(directory)), PROFILES[name])
 
 
 @pytest.mark.parametrize(

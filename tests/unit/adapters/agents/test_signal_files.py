@@ -16,6 +16,7 @@ from oah.core.dialogue.config.program import StartFile
 from oah.errors import InvalidRequest
 from oah.ports.agent import AgentSpec, TurnRequest
 from oah.testing.turns import HeldTurn
+from tests.support.agents.agent_specs import open_files
 from tests.support.samples.profiles import parse_profile
 
 TEXT = """
@@ -51,7 +52,7 @@ def append(spec: AgentSpec, ref: str = REF, *, end: str = "\n", **record: str) -
 
 
 def follow(spec: AgentSpec) -> SignalReader:
-    return SignalReader(RULES, spec, Path(spec.home), "go", ref=None)
+    return SignalReader(RULES, open_files(spec), "go", ref=None)
 
 
 def reply(reader: SignalReader) -> str:
@@ -60,7 +61,7 @@ def reply(reader: SignalReader) -> str:
 
 
 def begin(spec: AgentSpec, **changes: object) -> Conversation:
-    conversation = Conversation(replace(spec, **changes), PROFILE.tables, source="tool.toml", signals=RULES)
+    conversation = Conversation(open_files(replace(spec, **changes)), PROFILE.tables, source="tool.toml", signals=RULES)
     conversation.begin()
     return conversation
 
@@ -73,7 +74,7 @@ subagent = { when = "child", id = "child" }
 usage = { when = "tokens", input = "tokens" }
 """
     rules = compile_signal_rules(parse_profile(TEXT + subagents, source="tool.toml"))
-    reader = SignalReader(rules, spec, Path(spec.home), "go", ref=REF)
+    reader = SignalReader(rules, open_files(spec), "go", ref=REF)
     append(spec, OTHER, parent=REF, tokens=7)
     assert reply(reader) == ""
     append(spec, user="go")
@@ -87,7 +88,7 @@ usage_defaults = { when = "chosen", model = "chosen", options = "@" }
 usage = { when = "tokens", input = "tokens", model = "model" }
 """
     rules = compile_signal_rules(parse_profile(TEXT + usage, source="tool.toml"))
-    reader = SignalReader(rules, spec, Path(spec.home), "go", ref=REF)
+    reader = SignalReader(rules, open_files(spec), "go", ref=REF)
     append(spec, chosen="big", service_tier="priority")
     append(spec, user="go", tokens=7)
     append(spec, tokens=7, model="small")
@@ -154,8 +155,10 @@ def test_writes_do_not_follow_links(spec: AgentSpec, tmp_path: Path) -> None:
     outside.mkdir()
     for name, target in (("directory", outside), ("file", outside / "a"), ("run.env", outside / "b")):
         (home / name).symlink_to(target)
-    write_start_files(spec, [StartFile(path="directory/config", text="x"), StartFile(path="file", text="x")])
-    write_private_file(home / "run.env", "x", uid=None)
+    write_start_files(
+        open_files(spec), [StartFile(path="directory/config", text="x"), StartFile(path="file", text="x")]
+    )
+    write_private_file(open_files(spec).home.file("run.env"), "x")
     assert (list(outside.iterdir()), (home / "run.env").read_text()) == ([], "x")
 
 
@@ -166,7 +169,7 @@ def test_start_files_expand_variables_and_adopt_old_history(spec: AgentSpec) -> 
         StartFile(path="b", text="", if_env="B"),
         StartFile(path="c", text="", resume_from="old"),
     ]
-    write_start_files(replace(spec, env={"A": 'q"'}, session_ref="last"), files)
+    write_start_files(open_files(replace(spec, env={"A": 'q"'}, session_ref="last")), files)
     written = {path.name: path.read_text() for path in Path(spec.home).iterdir()}
     assert written == {"a.json": json.dumps(['q"', "x:y"]), "c": "history"}
 
@@ -189,7 +192,7 @@ def test_invalid_signals_name_the_key(old: str, new: str, key: str) -> None:
 @pytest.mark.parametrize(("existing", "expected"), [("old", "new"), ("old, edited", "old, edited")])
 def test_outdated_start_file_is_replaced_unless_it_was_edited(spec: AgentSpec, existing: str, expected: str) -> None:
     Path(spec.home, "settings").write_text(existing)
-    write_start_files(spec, [StartFile(path="settings", text="new", replaces="old")])
+    write_start_files(open_files(spec), [StartFile(path="settings", text="new", replaces="old")])
     assert Path(spec.home, "settings").read_text() == expected
 
 
@@ -198,7 +201,7 @@ def test_repeated_prompt_is_marked_if_the_earlier_turn_is_kept(spec: AgentSpec, 
     spec, log = replace(spec, session_ref=REF), Path(spec.home, ".tool", "logs", f"{REF}.jsonl")
     log.parent.mkdir(parents=True)
     log.write_text('{"user": "one", "reply": "done"}\n')
-    first, second = (Conversation(spec, PROFILE.tables, source="", signals=RULES) for _ in range(2))
+    first, second = (Conversation(open_files(spec), PROFILE.tables, source="", signals=RULES) for _ in range(2))
     first.begin()
     first.save_checkpoint(spec.run_id)
     log.write_text(log.read_text() + json.dumps({"user": "two", **reply}) + "\n")

@@ -17,6 +17,7 @@ from oah.core.dialogue.transcripts.json_paths import parse_selector
 from oah.core.dialogue.transcripts.reply import SUFFIX_MATCH_LENGTH, TranscriptReplyRules, extract_transcript_reply
 from oah.errors import InvalidRequest
 from oah.ports.agent import AgentSpec
+from tests.support.agents.agent_specs import open_files
 from tests.support.examples import examples
 
 REPLY_SELECTOR, PROMPT_SELECTOR = "said if who=me", "said if who=you"
@@ -112,7 +113,7 @@ def conversation(home: Path, *, ref: str | None = None) -> Conversation:
         deadline_boottime=0.0,
         session_ref=ref,
     )
-    found = Conversation(spec, {"resume": {"argv": ["--resume", "{ref}"]}}, source="x")
+    found = Conversation(open_files(spec), {"resume": {"argv": ["--resume", "{ref}"]}}, source="x")
     found.begin()
     return found
 
