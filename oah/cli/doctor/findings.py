@@ -49,7 +49,7 @@ class Finding:
     level: Level
     message: str
     hint: str | None = None
-    problem_checks: Mapping[str, Level] = field(default_factory=dict)
+    problem_checks: Mapping[str, Level] = field(default_factory=dict, hash=False)
 
     def documents(self) -> list[FindingDocument]:
         """Serialize the finding for `--json`, once for each check."""
