@@ -97,6 +97,8 @@ def table(
             "custom.width": 290,
         }
         overrides.append(_override("byName", next(iter(columns.values())), properties))
+    if "cause" in columns:  # An error code is longer than an equal share of the table.
+        overrides.append(_override("byName", columns["cause"], {"custom.minWidth": 190}))
     unknown = {"type": "special", "options": {"match": "nan", "result": {"text": "?"}}}
     defaults = {**_format(unit), "mappings": [unknown], "custom": {"minWidth": 80}}
     order = {label: index for index, label in enumerate(columns)}
@@ -115,9 +117,9 @@ def linked(uid: str, panel: Json) -> Json:
     return panel | {"links": [{"title": "Details", "url": f"/d/{uid}?${{__url_time_range}}&${{__all_variables}}"}]}
 
 
-def wide(panel: Json) -> Json:
-    """Give a panel two shares of its row."""
-    return panel | {"gridPos": panel["gridPos"] | {"w": 2}}
+def wide(panel: Json, *, shares: int = 2) -> Json:
+    """Give a panel several shares of its row. Any other panel has one."""
+    return panel | {"gridPos": panel["gridPos"] | {"w": shares}}
 
 
 def _build_graph(title: str, description: str, queries: Mapping[str, str], defaults: Json) -> Json:

@@ -65,18 +65,6 @@ DASHBOARD = dashboard(
             colors={0: "green", 60: "orange", 300: "red"},
         ),
         stat(
-            "Held runs",
-            "Queued runs that circuit breakers hold, because they would fail.",
-            leader_count("max(oah_held_runs)"),
-            colors={0: "green", 1: "orange"},
-        ),
-        stat(
-            "Hold ends in",
-            "The time until the first held run starts anyway, or 0. `oah pause` keeps the runs queued for longer.",
-            leader_count("max(oah_hold_remaining_seconds)"),
-            unit="s",
-        ),
-        stat(
             "Free slots",
             "Free slots of the workers that accept runs.",
             leader_count("sum(max by (pool) (oah_pool_idle_slots))"),
@@ -108,15 +96,31 @@ DASHBOARD = dashboard(
                 },
                 states={"none": ("No problems", "green")}
                 | {kind: (text, "red") for kind, text in _PROBLEM_TEXTS.items()},
-            )
+            ),
+            shares=6,
         ),
-        table(
-            "Firing alerts",
-            "The alerts that this Prometheus fires for the deployment. Each has a runbook.",
-            'count by (alertname, severity) (ALERTS{alertstate="firing"})'
-            ' or on () label_replace(0 * group(oah_build_info), "alertname", "none", "", "")',
-            {"alertname": "Alert", "severity": "Severity", "Value": "Count"},
-            states={"none": ("None", "transparent")},
+        stat(
+            "Held runs",
+            "Queued runs that circuit breakers hold, because they would fail.",
+            leader_count("max(oah_held_runs)"),
+            colors={0: "green", 1: "orange"},
+        ),
+        stat(
+            "Hold ends in",
+            "The time until the first held run starts anyway, or 0. `oah pause` keeps the runs queued for longer.",
+            leader_count("max(oah_hold_remaining_seconds)"),
+            unit="s",
+        ),
+        wide(
+            table(
+                "Firing alerts",
+                "The alerts that this Prometheus fires for the deployment. Each has a runbook.",
+                'count by (alertname, severity) (ALERTS{alertstate="firing"})'
+                ' or on () label_replace(0 * group(oah_build_info), "alertname", "none", "", "")',
+                {"alertname": "Alert", "severity": "Severity", "Value": "Count"},
+                states={"none": ("None", "transparent")},
+            ),
+            shares=4,
         ),
     ],
     [

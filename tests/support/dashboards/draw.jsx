@@ -81,7 +81,7 @@ window.draw = async ({ title, panels, start, end, step }) => {
   flushSync(() => root.render(
     <data.ThemeContext.Provider key={title + end} value={theme}>
       <GlobalStyles />
-      <h4 style={{ padding: 4 }}>{title}</h4>
+      <h4 style={{ padding: 4 }}>{title} <small style={{ opacity: 0.6 }}>· last {Math.round((end - start) / 60)} minutes</small></h4>
       {panels.map((panel, index) => <Panel key={panel.id} panel={panel} frames={frames[index]} range={range} />)}
     </data.ThemeContext.Provider>,
   ));

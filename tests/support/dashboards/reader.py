@@ -33,14 +33,14 @@ def read_stats(prometheus, dashboard="overview"):
     return stats
 
 
-def save_dashboards(prometheus, directory, since):
+def save_dashboards(prometheus, directory, since, *, rate_interval="20s"):
     """Write each dashboard with its data since a Unix time, for `python -m tests.support.dashboards`."""
     end = math.ceil(time.time())
     step = max(2, (end - since) // 60)
     period = {"start": end - (end - since) // step * step, "end": end, "step": step}
 
     def evaluate(target):
-        query = interpolate(target["expr"], __range=f"{end - since:.0f}s", __rate_interval="20s")
+        query = interpolate(target["expr"], __range=f"{end - since:.0f}s", __rate_interval=rate_interval)
         path, times = ("query", {"time": end}) if target.get("instant") else ("query_range", period)
         return target | {"result": prometheus.get(path, query=query, **times)["result"]}
 
