@@ -29,10 +29,10 @@ jobs:
       # The sandbox tests create namespaces and mounts.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # The upgrade tests take the earlier releases from the history.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.group }}
 
@@ -44,10 +44,10 @@ jobs:
       image: python:3.11-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run release
 
@@ -59,8 +59,8 @@ jobs:
       image: python:3.11-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v6
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: make chaos SEED=0
       - run: make chaos chaos-stores FIRST=${{ github.run_number }}0
@@ -73,8 +73,8 @@ jobs:
       image: python:3.11-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v6
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: make soak SEED=${{ github.run_number }}
 
@@ -83,8 +83,8 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - run: make mutants
@@ -101,8 +101,8 @@ jobs:
       image: python:3.11-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v6
+      - uses: mamba-org/setup-micromamba@v3
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: make system-packages
       - run: make test-agents AGENTS="claude-code codex" VERSIONS=${{ matrix.versions }} ARGS="-k direct"
@@ -115,8 +115,8 @@ jobs:
       matrix:
         python: ["3.12", "3.13", "3.14", "3.15"]
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
       - run: make test test-slow

@@ -17,8 +17,8 @@ jobs:
       REGISTRY: ${{ vars.REGISTRY }}
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
       - uses: azure/setup-helm@v4
