@@ -4,7 +4,8 @@ A test is a `system` test if it needs root, a system package, the npm registry, 
 The tests that `release_group.py` selects run in `make test-release`.
 
 Of the other tests, the `slow` ones run in `make test-slow` and the rest in `make test`. A test is slow if it is in a
-slow folder or marked `expensive`, unless it is a `journey`. Outside the contracts, a PostgreSQL variant is always slow.
+slow folder or marked `expensive`, unless it is a `journey`. A PostgreSQL variant is slow too, except in the contracts
+of dispatch, locks and races. So is a watch's test on a second forge.
 The unit and contract tests that need no server are `quick`, and also run in `make check`.
 """
 
@@ -21,6 +22,14 @@ SLOW_FOLDERS = ("architecture", "golden", "model")
 QUICK_FOLDERS = ("unit", "contract")
 POSTGRES = {"postgres_server", "postgres", "postgresql", "postgresql+valkey", "servers"}
 """The fixture that starts PostgreSQL, and the parameters for which other fixtures request it."""
+POSTGRES_IN_MAIN = (
+    *(f"contract/store/runs/test_{name}.py::*" for name in ("submit", "start", "settle", "recovery", "writers")),
+    *(f"contract/store/*{word}*" for word in ("parallel", "concurren", "race", "lock")),
+    "contract/broker/*",
+    "unit/*",
+)
+"""The tests whose PostgreSQL variant stays in `make test`, because its statements or its locks differ from SQLite's."""
+FORGE_REPEATS = ("integration/watches/test_automatic_reviews.py::*", "integration/watches/test_reviews.py::*")
 REDIS = {"valkey_server", "valkey", "redis"}
 """The same for a real Redis server."""
 
@@ -36,6 +45,25 @@ def _fixture_parameters(item):
     return [value for value in parameters.values() if isinstance(value, str)]
 
 
+def _is_postgres_repeat(item):
+    """Return whether this is a PostgreSQL variant for `make test-slow`. A contract needs a twin on SQLite for that."""
+    if POSTGRES.isdisjoint(_fixture_parameters(item)) or release_group.matches(item.nodeid, *POSTGRES_IN_MAIN):
+        return False
+    return not (release_group.matches(item.nodeid, "contract/*") and _chooses_its_fixture(item))
+
+
+def _is_forge_repeat(item):
+    """Return whether the same test also runs on the forge that its parameters name first."""
+    for marker in item.iter_markers("parametrize") if release_group.matches(item.nodeid, *FORGE_REPEATS) else ():
+        if marker.args[0] == "kind":
+            return item.callspec.params["kind"] != marker.args[1][0]
+    return False
+
+
+def _chooses_its_fixture(item):
+    return any(marker.kwargs.get("indirect") for marker in item.iter_markers("parametrize"))
+
+
 def _is_late_repeat(item):
     """Return whether this is a repeat for `make test-release`.
 
@@ -43,9 +71,8 @@ def _is_late_repeat(item):
     """
     if release_group.matches(item.nodeid, *release_group.SLOW_VARIANTS):
         return True
-    chooses = any(marker.kwargs.get("indirect") for marker in item.iter_markers("parametrize"))
     is_listed = release_group.matches(item.nodeid, *release_group.POSTGRES_REPEATS)
-    return is_listed and not chooses and not POSTGRES.isdisjoint(_fixture_parameters(item))
+    return is_listed and not _chooses_its_fixture(item) and not POSTGRES.isdisjoint(_fixture_parameters(item))
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -76,7 +103,7 @@ def pytest_itemcollected(item):
     elif is_in(QUICK_FOLDERS) and not needs & (POSTGRES | REDIS):
         item.add_marker(pytest.mark.quick)
     is_expensive = is_in(SLOW_FOLDERS) or item.get_closest_marker("expensive")
-    is_repeat = variants & POSTGRES and not is_in(QUICK_FOLDERS)
+    is_repeat = _is_postgres_repeat(item) or _is_forge_repeat(item)
     if release_group.includes(item.nodeid) if item.get_closest_marker("system") else _is_late_repeat(item):
         item.add_marker(pytest.mark.release)
     if is_repeat or (is_expensive and not item.get_closest_marker("journey")):
