@@ -414,7 +414,7 @@ _WORKERS = (
     counter(
         "oah_delegation_calls_total",
         "Calls of the delegation tools",
-        tool=frozenset({"delegate", "send", "wait", "list", "apply"}),
+        tool=frozenset({"delegate", "send", "wait", "list", "apply", "stop"}),
         outcome=frozenset({"ok", "error"}),
     ),
     counter(

@@ -80,16 +80,16 @@ def build_openapi(routers: Iterable[APIRouter], version: str) -> dict[str, Any]:
     document = app.openapi()
     components = document["components"]
     schemas = _request_schemas(components["schemas"]) | document_schemas()
+    problem = {problems.MEDIA_TYPE: {"schema": schema_of(documents.Problem)}}
     for path, operations in document["paths"].items():
         for operation in operations.values():
             _describe(operation)
             _name_inline_schemas(operation, schemas)
             if path.startswith(PROTECTED_PREFIX):
                 operation["security"] = [{"bearerKey": []}]
-                operation["responses"] |= {code: {"$ref": f"#/components/responses/Error{code}"} for code in PROBLEMS}
+                _add_problems(operation["responses"], problem)
             elif "422" in operation["responses"]:
                 operation["responses"]["422"] = {"$ref": "#/components/responses/Error422"}
-    problem = {problems.MEDIA_TYPE: {"schema": schema_of(documents.Problem)}}
     components["schemas"] = dict(sorted(schemas.items()))
     components["responses"] = {
         f"Error{code}": {"description": text, "content": problem} for code, text in PROBLEMS.items()
@@ -98,6 +98,16 @@ def build_openapi(routers: Iterable[APIRouter], version: str) -> dict[str, Any]:
         "bearerKey": {"type": "http", "scheme": "bearer", "description": "An API key, or the key of an active run."}
     }
     return document
+
+
+def _add_problems(responses: dict[str, Any], problem: dict[str, Any]) -> None:
+    """Declare the errors of a protected route. The route itself may declare a further body for such a status."""
+    for code, text in PROBLEMS.items():
+        own = responses.get(code) if code != "422" else None  # FastAPI declares its own form of 422.
+        if own is None:
+            responses[code] = {"$ref": f"#/components/responses/Error{code}"}
+        else:
+            responses[code] = {"description": f"{text} {own['description']}", "content": own["content"] | problem}
 
 
 def _request_schemas(generated: dict[str, Schema]) -> dict[str, Schema]:

@@ -18,13 +18,14 @@ from oah.api.auth import Caller, Principal, needs_scope, needs_scope_or_parent, 
 from oah.api.dependencies.mailbox_access import WorkspaceParam, resolve_caller_workspace
 from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
 from oah.api.openapi.responses import returns, returns_page
+from oah.api.schemas.mcp import INVALID_PARAMS, VERSION_HEADER, Reply, choose_revision
 from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response, page_response
 from oah.api.schemas.results import usage_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
-from oah.core.model.sessions.delegation import SERVER_NAME, Child
+from oah.core.model.sessions.delegation import Child
 from oah.core.policy.delegation.tools import Tool
 from oah.core.specs.base import Body
 from oah.errors import RequestError
@@ -35,14 +36,17 @@ from oah.services.delegation.tools import Tools, ToolServices
 
 router = APIRouter(prefix="/v1", tags=["sessions"])
 
-_VERSIONS = ("2025-11-25", "2025-06-18")
-_METHOD_NOT_FOUND = -32601
-_INVALID_PARAMS = -32602
 _HOLD_SECONDS = 25
 """The longest wait for a tool's result. Load balancers and MCP clients give up after 30 or 60 seconds."""
 _FIRST_POLL_SECONDS = 0.05
 _LAST_POLL_SECONDS = 1
-_RESPONSES = returns(documents.McpResponse)
+_RESPONSES = returns(
+    documents.McpResponse,
+    other_statuses={
+        400: "The request names an unknown revision, or has invalid parameters.",
+        404: "Revision 2026-07-28 has no such method.",
+    },
+)
 _RESPONSES["responses"][202] = {
     "description": "A notification was accepted, or a run's call has no result yet.",
     "content": {"text/plain": {"schema": {"type": "string", "maxLength": 0}}},
@@ -58,7 +62,7 @@ class McpRequest(Body):
     id: Annotated[str, Field(max_length=256)] | Annotated[int, Field(ge=-(2**53), le=2**53)] | None = Field(
         default=None, description="ID of the request. A notification has none."
     )
-    method: str = Field(description="`initialize`, `ping`, `tools/list` or `tools/call`.")
+    method: str = Field(description="`server/discover`, `initialize`, `ping`, `tools/list` or `tools/call`.")
     params: dict[str, Any] | None = Field(default=None, description="The method's parameters.")
 
 
@@ -73,21 +77,27 @@ async def serve_mcp(
 ) -> Response:
     """Serve the delegation tools over MCP. With an API key, every tool except `list` needs the `run` scope.
 
+    The server speaks the revisions from 2025-03-26 to 2026-07-28, and answers any other with 400.
+
     With a run key, a call without a result gets 202 and `Retry-After`. The run's worker then repeats it with the same
     `Idempotency-Key`.
     """
     require_same_origin(request, state.context.auth)
+    params = body.params or {}
+    header = request.headers.get(VERSION_HEADER)
+    revision = choose_revision(body.method, params, header, server_version=state.context.version)
+    if isinstance(revision, Reply):
+        return _respond(body, revision)
     if body.id is None:
         return PlainTextResponse(status_code=202)
     tools = await run_in_threadpool(_open_tools, state, caller, workspace, key)
-    params = body.params or {}
     if body.method != "tools/call":
-        return _respond(body, _describe_server(body.method, params, tools, state.context.version))
+        return _respond(body, revision.describe_server(body.method, params, tools.offer))
     tool = next((each for each in tools.offer.tools if each.name == params.get("name")), None)
     arguments = params.get("arguments") or {}
     if tool is None or not isinstance(arguments, dict):
         message = f"expected an object of arguments for one of: {', '.join(each.name for each in tools.offer.tools)}"
-        return _respond(body, {"error": {"code": _INVALID_PARAMS, "message": message}})
+        return _respond(body, revision.fail(INVALID_PARAMS, message))
     try:
         text = await _call_tool(request, state, caller, tools, tool, arguments)
         outcome = "ok"
@@ -98,28 +108,11 @@ async def serve_mcp(
         return PlainTextResponse(status_code=202, headers={"retry-after": "0"})
     state.context.telemetry.count("oah_delegation_calls_total", tool=tool.name, outcome=outcome)
     content = [{"type": "text", "text": text or "No result yet. Use wait again, or list for each child's state."}]
-    return _respond(body, {"result": {"content": content, "isError": outcome == "error"}})
+    return _respond(body, revision.succeed({"content": content, "isError": outcome == "error"}))
 
 
-def _respond(request: McpRequest, fields: dict[str, Any]) -> Response:
-    return json_response({"jsonrpc": "2.0", "id": request.id, **fields})
-
-
-def _describe_server(method: str, params: dict[str, Any], tools: Tools, version: str) -> dict[str, Any]:
-    wanted = params.get("protocolVersion")
-    results = {
-        "initialize": {
-            "protocolVersion": wanted if wanted in _VERSIONS else _VERSIONS[0],
-            "capabilities": {"tools": {}},
-            "serverInfo": {"name": SERVER_NAME, "version": version},
-            "instructions": tools.offer.instructions,
-        },
-        "ping": {},
-        "tools/list": {"tools": [each.describe() for each in tools.offer.tools]},
-    }
-    if method in results:
-        return {"result": results[method]}
-    return {"error": {"code": _METHOD_NOT_FOUND, "message": "method not found"}}
+def _respond(request: McpRequest, reply: Reply) -> Response:
+    return json_response({"jsonrpc": "2.0", "id": request.id, **reply.fields}, reply.status)
 
 
 async def _call_tool(

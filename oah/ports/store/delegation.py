@@ -40,12 +40,16 @@ class DelegationStore(Protocol):
         """Return the child's latest run with this input and parent."""
         ...
 
-    def take_result(self, workspace_id: WorkspaceId, lead: str) -> str | None:
-        """Describe the oldest result that a key has not got yet, and mark it as reported."""
+    def take_result(self, workspace_id: WorkspaceId, lead: str, *, name: str | None = None) -> str | None:
+        """Describe the oldest result that a key has not got yet, of one child or of any, and mark it as reported."""
+        ...
+
+    def is_reported(self, run: Run) -> bool:
+        """Return whether the lead has been sent the result of a child's run."""
         ...
 
     def record_applied(self, child: SessionId, digest: str | None) -> None:
-        """Record which change the lead has. For a session, this is only a copy of the record in its home."""
+        """Record which change a lead's session has. This is only a copy of the record in its home."""
         ...
 
     def list_children_to_close(self, lead: SessionId | None) -> list[SessionId]:

@@ -19,8 +19,6 @@ from oah.services.delegation.tools import Tools, ToolServices
 from oah.services.runs import sessions
 from oah.services.runs.diffs import read_session_diff
 
-_MAX_PATCH_BYTES = 60_000
-
 
 class KeyTools(Tools):
     """A child is an ordinary session with the workspace's defaults, except that it does not publish."""
@@ -53,7 +51,7 @@ class KeyTools(Tools):
         session.options.pop("auto_publish", None)
         child = self._store.delegation.add_child(self._lead, name, session, None)
         self._submit(child, RunSpec(input=task))
-        return f"Started {name} ({session.lane.profile}) as session {child}. Use wait for its result."
+        return f"Started {name} ({session.lane.profile}) as session {child}. Use wait with its name for its result."
 
     def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str:
         session = child.session
@@ -68,28 +66,28 @@ class KeyTools(Tools):
             if settings[name] not in own[name]:
                 raise Conflict(f"{child.name} exists with another value of '{name}'", hint="choose another name")
         self._submit(session.id, RunSpec(input=task))
-        return f"{child.name} has the task, and keeps its own conversation and files. Use wait for its result."
+        return f"{child.name} has the task, and keeps its own conversation and files. Use wait with its name."
 
-    def _wait(self) -> str | Pending:
-        children = self._list_children()  # A child that finishes after this read is found by the next one.
-        if (result := self._store.delegation.take_result(self._workspace_id, self._lead)) is not None:
+    def _wait(self, child: Child | None) -> str | Pending:
+        # A child that finishes after its state was read is found by the next call.
+        children = self._list_children() if child is None else [child]
+        result = self._store.delegation.take_result(self._workspace_id, self._lead, name=child.name if child else None)
+        if result is not None:
             return result
-        if any(child.state in (ChildState.WORKING, ChildState.WAITING) for child in children):
+        if child is not None and child.run is not None and child.state is ChildState.IDLE:
+            return self._describe_again(child.name, child.run)
+        if any(each.state in (ChildState.WORKING, ChildState.WAITING) for each in children):
             return Pending()
         asking = (
-            f"{child.name} needs a person's answer, in OAH's console or with: oah run input {child.run.id} ANSWER"
-            for child in children
-            if child.state is ChildState.ASKING and child.run is not None
+            f"{each.name} needs a person's answer, in OAH's console or with: oah run input {each.run.id} ANSWER"
+            for each in children
+            if each.state is ChildState.ASKING and each.run is not None
         )
-        return "\n".join(asking) or texts.NO_WORK
+        return "\n".join(asking) or texts.describe_no_work([each.name for each in children if each.run is not None])
 
     def _apply(self, child: Child) -> str:
         patch = read_session_diff(child.session, self._store.repositories, self._services.blobs, with_secrets=True)
-        text = patch.decode(errors="replace")
-        if len(patch) > _MAX_PATCH_BYTES or text.encode() != patch:
-            return f"The patch is too long or is not UTF-8. Apply it with: oah session apply {child.session.id}"
-        self._store.delegation.record_applied(child.session.id, child.change.digest if child.change else None)
-        return text or f"{child.name} has changed no files."
+        return texts.describe_patch(child, patch)
 
 
 def _build_spec(name: str, settings: Mapping[str, str]) -> SessionSpec:

@@ -10,7 +10,7 @@ from oah.core.model.access.actor import of_run
 from oah.core.model.ids import SessionId
 from oah.core.model.messaging.message import Sender
 from oah.core.model.runs.run import Run, RunStatus
-from oah.core.model.sessions.delegation import LEAD, Child, Delegated, find_lead, read_delegated
+from oah.core.model.sessions.delegation import LEAD, Child, ChildState, Delegated, find_lead, read_delegated
 from oah.core.model.sessions.session import SessionState
 from oah.core.policy.delegation import texts
 from oah.core.policy.delegation.child_fields import derive_delegate
@@ -94,7 +94,10 @@ class SessionTools(Tools):
         everyone = {LEAD: SessionId(self._lead), **super()._list_recipients()}
         return {name: session_id for name, session_id in everyone.items() if session_id != self._own.id}
 
-    def _wait(self) -> str | Pending:
+    def _wait(self, child: Child | None) -> str | Pending:
+        # An unreported result arrives as a message, which also ends a wait that this call has begun.
+        if child and child.run and child.state is ChildState.IDLE and self._store.delegation.is_reported(child.run):
+            return self._describe_again(child.name, child.run)
         match end := self._store.message_waits.poll(self._fence, self._call):
             case Pending():
                 return end

@@ -12,15 +12,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 
-from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.messaging.message import MessageMode, Sender
-from oah.core.model.runs.run import Run
+from oah.core.model.runs.run import Run, RunKind
 from oah.core.model.sessions.delegation import EVERYONE, Child, ChildState
 from oah.core.policy.access import admission
 from oah.core.policy.delegation import texts
 from oah.core.policy.delegation.tools import Offer, require_name
 from oah.core.specs.run import RunSpec
-from oah.errors import Conflict, NotFound, RequestError, Unavailable
+from oah.errors import Conflict, InvalidRequest, NotFound, RequestError, Unavailable
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
@@ -29,10 +29,11 @@ from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, OutgoingMe
 from oah.ports.store.protocol import Store
 from oah.ports.store.sessions.children import ParentAttempt
 from oah.services.messaging.mailboxes import MailboxService
-from oah.services.runs import submit
+from oah.services.runs import cancel, submit
 from oah.services.runs.submitter import RunSubmitter
 
 _MAX_MESSAGE_BYTES = 20_000
+_MAX_STOPPED_RUNS = 1_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,7 +76,8 @@ class Tools(ABC):
         methods: dict[str, Callable[..., str | Pending]] = {
             "delegate": self._delegate,
             "send": self._send,
-            "wait": self._wait,
+            "wait": self._wait_for,
+            "stop": self._stop,
             "list": self._list,
             "apply": lambda name: self._apply(self._get_finished(name)),
         }
@@ -127,7 +129,40 @@ class Tools(ABC):
         return sent if isinstance(sent, RequestError) else None
 
     def _list(self) -> str:
-        return "\n".join(map(texts.describe_child, self._list_children())) or "There are no children yet."
+        sees_files = self._sender.session_id is not None
+        lines = (texts.describe_child(child, sees_files=sees_files) for child in self._list_children())
+        return "\n".join(lines) or "There are no children yet."
+
+    def _wait_for(self, name: str | None = None, page: str | None = None) -> str | Pending:
+        if page is None:
+            return self._wait(None if name is None else self._get_child(name))
+        if name is None:
+            raise InvalidRequest("'page' needs 'name'")
+        run = self._get_finished(name).run
+        return texts.select_page("" if run is None else self._read_reply(run.id), page)
+
+    def _describe_again(self, name: str, run: Run) -> str:
+        """A child's `run` lacks the reply and the report, so it is read again."""
+        return texts.describe_result(name, self._store.runs.get_run(run.id, self._workspace_id))
+
+    def _read_reply(self, run_id: RunId) -> str:
+        """Return a run's whole reply, or its stored excerpt if the blob store lacks it."""
+        run = self._store.runs.get_run(run_id, self._workspace_id)
+        blobs = self._services.blobs
+        if run.result_blob is None or blobs.size(run.result_blob) is None:
+            return run.result or ""
+        return b"".join(blobs.chunks(run.result_blob)).decode(errors="replace")
+
+    def _stop(self, name: str) -> str:
+        """Cancel a child's tasks and wakes. A prompt that a person has sent to the child continues."""
+        services = self._services
+        unfinished = self._store.runs.list_session_queue(self._get_child(name).session.id, limit=_MAX_STOPPED_RUNS)
+        own = [run.id for run in unfinished if run.parent_run_id or run.actor == self._lead or run.kind is RunKind.WAKE]
+        if not own:
+            return f"{name} has no work of yours to stop."
+        epoch = services.submitter.epoch()
+        cancel.cancel_many(self._store, services.broker, epoch, own, self._workspace_id, by=self._sender.by)
+        return f"{name} is being stopped, and keeps its conversation and files. Use wait for its end."
 
     def _list_children(self, name: str | None = None) -> list[Child]:
         return self._store.delegation.list_children(self._workspace_id, self._lead, name=name)
@@ -136,9 +171,13 @@ class Tools(ABC):
         return {child.name: child.session.id for child in self._list_children()}
 
     def _get_finished(self, name: str) -> Child:
+        child = self._get_child(name)
+        if child.state is not ChildState.IDLE:
+            raise Conflict(f"{name} has not finished", code="run_not_finished", hint="use wait first")
+        return child
+
+    def _get_child(self, name: str) -> Child:
         for child in self._list_children(name):
-            if child.state is not ChildState.IDLE:
-                raise Conflict(f"{name} has not finished", code="run_not_finished", hint="use wait first")
             return child
         raise NotFound(
             f"no child is named {name[:50]!r}", hint=f"known: {', '.join(self._list_recipients()) or 'none'}"
@@ -171,7 +210,8 @@ class Tools(ABC):
         """Give a child another task. `earlier` is its finished run with the same text."""
 
     @abstractmethod
-    def _wait(self) -> str | Pending: ...
+    def _wait(self, child: Child | None) -> str | Pending:
+        """Return the next news. If the caller has named a child that has finished, return its result again."""
 
     @abstractmethod
     def _apply(self, child: Child) -> str | Pending: ...

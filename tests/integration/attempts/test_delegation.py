@@ -199,7 +199,18 @@ def test_scripted_child_gets_the_key_but_no_further_rights(site):
     lead.end()
 
 
-def test_official_client_delegates_with_an_ordinary_key(site):
+def test_lead_stops_a_child_and_reads_its_result_again(site):
+    lead = start_lead(site)
+    lead.delegate()
+    assert "is being stopped" in lead("stop", name="parser")
+    assert ["parser did not finish (cancelled" in lead("wait", name="parser") for _ in range(2)] == [True, True]
+    assert "no work of yours" in lead("stop", name="parser")
+    lead.end()
+    assert site.result(lead.run)["status"] == "completed"
+
+
+@pytest.mark.parametrize("mode", ["legacy", "2026-07-28"])
+def test_official_client_delegates_with_an_ordinary_key(site, mode):
     import httpx2
     from mcp import Client
     from mcp.client.streamable_http import streamable_http_client
@@ -211,7 +222,7 @@ def test_official_client_delegates_with_an_ordinary_key(site):
     async def lead():
         async with (
             httpx2.AsyncClient(headers=runner, trust_env=False, timeout=60) as http,
-            Client(streamable_http_client(url, http_client=http)) as client,
+            Client(streamable_http_client(url, http_client=http), mode=mode) as client,
         ):
             names = [each.name for each in (await client.list_tools()).tools]
             await client.call_tool("delegate", {**task, "repository": site.repository()["url"], "ref": "main"})
@@ -227,8 +238,12 @@ def test_official_client_delegates_with_an_ordinary_key(site):
     task = {"name": "parser", "task": "Parse.", "agent": OTHER}
     assert "'repository' is required" in call_tool(url, runner, "delegate", **task)
     names, result, patch = asyncio.run(lead())
-    assert names == ["delegate", "send", "wait", "list", "apply"]
-    assert result.endswith("Parsed.") and patch.startswith("diff --git a/app") and patch.endswith("+10\n")
+    assert names == ["delegate", "send", "wait", "list", "apply", "stop"]
+    assert result.endswith("Parsed.") and "\ndiff --git a/app" in patch and patch.endswith("+10\n")
+    assert call_tool(url, runner, "wait").endswith("names: parser")
+    assert call_tool(url, runner, "wait", name="parser") == result
+    assert call_tool(url, runner, "wait", name="parser", page="1") == "[Page 1 of 1]\nParsed."
+    assert "applied" not in call_tool(url, runner, "list")
     assert "another value of 'pool'" in call_tool(url, runner, "delegate", **task, pool="far")
     assert "lacks the scope 'run'" in call_tool(url, authorize("read"), "delegate", **task)
     site.client.create_workspace("other")

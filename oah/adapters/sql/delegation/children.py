@@ -94,13 +94,19 @@ class DelegationRepository(Repository):
         with self._database.lookup() as sql:
             return None if run_id is None else require_run(sql, run_id, None)
 
-    def take_result(self, workspace_id: WorkspaceId, lead: str) -> str | None:
+    def take_result(self, workspace_id: WorkspaceId, lead: str, *, name: str | None = None) -> str | None:
         """See `DelegationStore`."""
         with self._database.read() as connection:
-            if not list_unreported_runs(connection, workspace_id, lead):
+            if not list_unreported_runs(connection, workspace_id, lead, name):
                 return None
         with self._transaction() as transaction:
-            return next((text for _, text in take_results(transaction, workspace_id, lead)), None)
+            return next((text for _, text in take_results(transaction, workspace_id, lead, name=name)), None)
+
+    def is_reported(self, run: Run) -> bool:
+        """See `DelegationStore`."""
+        reported = select(reported_runs.c.run_id).filter_by(run_id=run.id, attempt=run.attempt)
+        with self._database.read() as connection:
+            return connection.execute(reported).first() is not None
 
     def record_applied(self, child: SessionId, digest: str | None) -> None:
         """See `DelegationStore`."""
@@ -143,10 +149,10 @@ class DelegationRepository(Repository):
 
 
 def take_results(
-    transaction: Transaction, workspace_id: str, lead: str, reader: RunId | None = None
+    transaction: Transaction, workspace_id: str, lead: str, reader: RunId | None = None, *, name: str | None = None
 ) -> Iterator[tuple[str, str]]:
     """Mark each unreported result as reported, and yield a key for it with its description."""
-    for row in list_unreported_runs(transaction.connection, workspace_id, lead):
+    for row in list_unreported_runs(transaction.connection, workspace_id, lead, name):
         transaction.insert_or_ignore(reported_runs, run_id=row.id, attempt=row.attempt)
         run = require_run(transaction.hot, row.id, None)
         if is_worth_reporting(run, reader):

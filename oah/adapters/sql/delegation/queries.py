@@ -61,11 +61,15 @@ def select_children(workspace_id: str, lead: str) -> Select[Any]:
     return rows.where(is_child_of(workspace_id, lead)).order_by(delegations.c.name)
 
 
-def list_unreported_runs(connection: Connection, workspace_id: str, lead: str) -> Sequence[Any]:
-    """Return the child's `name`, the `id` and the `attempt` of each such ended run, oldest first."""
+def list_unreported_runs(
+    connection: Connection, workspace_id: str, lead: str, name: str | None = None
+) -> Sequence[Any]:
+    """Return the child's `name`, the `id` and the `attempt` of each unreported ended run, oldest first."""
     is_reported = exists().where(reported_runs.c.run_id == runs.c.id, reported_runs.c.attempt == runs.c.attempt)
     rows = select(delegations.c.name, runs.c.id, runs.c.attempt).join(
         runs, runs.c.session_id == delegations.c.session_id
     )
     ended = rows.where(is_child_of(workspace_id, lead), runs.c.status.not_in(LIVE), ~is_reported)
+    if name is not None:
+        ended = ended.where(delegations.c.name == name)
     return connection.execute(ended.order_by(runs.c.created_at, runs.c.id)).all()

@@ -9,9 +9,11 @@ from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run, RunKind, RunStatus, StopReason
 from oah.core.model.sessions.delegation import Child, ChildState, Merge
 from oah.core.policy.delegation.waits import Deadlock
+from oah.errors import InvalidRequest
 
 NO_WORK = "No child is working, and no message is pending."
 _MAX_REPLY_CHARACTERS = 20_000
+_MAX_PATCH_BYTES = 10_000
 _MAX_PATHS = 50
 _STATES = {ChildState.ASKING: "waiting for a person's answer", ChildState.WAITING: "waiting for a message"}
 
@@ -33,10 +35,44 @@ def describe_result(name: str, run: Run) -> str:
         lines.append(f"Its work so far: {_describe_change(change)}." + " Use apply to get it." * bool(change.files))
     lines += (f"Warning: {each}" for each in (*run.report.warnings, *(w.message for w in run.report.file_warnings)))
     if reply := run.result:
-        lines += ["Its reply:", reply[:_MAX_REPLY_CHARACTERS]]
-        if len(reply) > _MAX_REPLY_CHARACTERS:
-            lines.append("[The reply was cut. Ask the child to write long results to a file.]")
+        lines += ["Its reply:", _shorten_reply(name, reply)]
     return "\n".join(lines)
+
+
+def _shorten_reply(name: str, reply: str) -> str:
+    """Keep both ends of a long reply, because a report often closes with its verdict."""
+    if len(reply) <= _MAX_REPLY_CHARACTERS:
+        return reply
+    half = _MAX_REPLY_CHARACTERS // 2
+    notice = f'[The middle was cut. Read the whole reply with wait(name="{name}", page="1").]'
+    return f"{reply[:half]}\n{notice}\n{reply[-half:]}"
+
+
+def select_page(reply: str, page: str) -> str:
+    """Return one page of a whole reply. Raises InvalidRequest."""
+    starts = range(0, max(len(reply), 1), _MAX_REPLY_CHARACTERS)
+    start = {str(number): each for number, each in enumerate(starts, start=1)}.get(page)
+    if start is None:
+        raise InvalidRequest(f"'page' must be a number from 1 to {len(starts)}")
+    return f"[Page {page} of {len(starts)}]\n{reply[start : start + _MAX_REPLY_CHARACTERS]}"
+
+
+def describe_no_work(finished: Sequence[str]) -> str:
+    """Tell a key that it has nothing to wait for. An interrupted call or another window may have taken a result."""
+    if not finished:
+        return NO_WORK
+    return f"{NO_WORK} To read a result again, use wait with one of these names: {_list_paths(finished)}"
+
+
+def describe_patch(child: Child, patch: bytes) -> str:
+    """Tell a key how to apply a change. A model would have to retype a patch, and programs cut long tool results."""
+    if not patch:
+        return f"{child.name} has changed no files."
+    advice = f"Nothing is applied yet. In your checkout, run: oah session apply {child.session.id}"
+    text = patch.decode(errors="replace")
+    if len(patch) > _MAX_PATCH_BYTES or text.encode() != patch:
+        return f"{advice}\nThe patch is not shown, because it is long or is not UTF-8."
+    return f"{advice}\nOr give this whole text to `git apply`.\n\n{text}"
 
 
 def _advise(run: Run) -> str:
@@ -59,17 +95,17 @@ def describe_deadlock(deadlock: Deadlock) -> str:
     return f"Nobody is working, and these children wait for a message: {names}. Use send to answer or dismiss them."
 
 
-def describe_child(child: Child) -> str:
-    """Describe a child in one line."""
+def describe_child(child: Child, *, sees_files: bool) -> str:
+    """Describe a child in one line. Only if OAH `sees_files` of the lead does it know what is applied."""
     state = _STATES.get(child.state, child.state.value)
     if child.run is not None and (child.state is ChildState.IDLE or child.run.status is RunStatus.QUEUED):
         state = child.run.status.value
     parts = [f"{child.name} ({child.session.lane.profile}): {state}"]
     if child.change is not None:
         parts.append(_describe_change(child.change))
-    if child.has_unapplied_change:
+    if sees_files and child.has_unapplied_change:
         parts.append("latest change not applied" if child.applied else "not applied")
-    elif child.applied:
+    elif sees_files and child.applied:
         parts.append("applied")
     usage = child.session.usage
     if usage.total_tokens:

@@ -58,6 +58,8 @@ class Offer:
 
 
 _SEND = Tool("send", 'Message a child by name, or "all". It wakes a finished child.', ("to", "text"))
+_STOP = Tool("stop", "Cancel a child's work. It keeps its files.", ("name",))
+_REREAD = ("name", "page")
 _LIST = Tool("list", "List the children with their state, change and cost.")
 
 
@@ -67,15 +69,17 @@ def offer_to_lead(agents: Sequence[str]) -> Offer:
         "Start a child on a copy of your current files (except git-ignored ones), and return at once. It sees only the "
         "task, not your conversation. name: a-z, 0-9, -, _. A known name continues that child on its own files."
     )
+    lead_wait = "Wait for the next result or question of any child. Waiting is free. name: read a result again."
     return Offer(
         "You can lead other agents. Prefer them to subagents for another program or for parallel edits. "
         "Delegate, wait until each child has finished, then apply its change.",
         (
             Tool("delegate", delegate, ("name", "task"), ("agent",), {"agent": agents}),
             _SEND,
-            Tool("wait", "Wait for the next result or question of any child. Waiting is free."),
+            Tool("wait", lead_wait, (), _REREAD),
             _LIST,
             Tool("apply", "Merge a finished child's change into your files, and name any conflicts.", ("name",)),
+            _STOP,
         ),
     )
 
@@ -108,9 +112,17 @@ OFFER_TO_KEY = Offer(
             {"permissions": get_args(Permissions)},
         ),
         _SEND,
-        Tool("wait", "Wait a short while for the next result of any child."),
+        Tool(
+            "wait",
+            "Wait a short while for the result of the named child, or of any. A name can be repeated.",
+            (),
+            _REREAD,
+        ),
         _LIST,
-        Tool("apply", "Return a finished child's whole change as a patch for `git apply`.", ("name",)),
+        Tool(
+            "apply", "Return the command that applies a finished child's change, and a small change's patch.", ("name",)
+        ),
+        _STOP,
     ),
 )
 

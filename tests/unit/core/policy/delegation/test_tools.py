@@ -8,22 +8,23 @@ from oah.adapters.agents.profile_inheritance import read_builtin_profile
 from oah.core.dialogue.launch import plan_launch
 from oah.core.model.runs.report import DiffSummary, RunReport
 from oah.core.model.runs.run import RunKind, RunStatus, StopReason
-from oah.core.model.sessions.delegation import ChildState
+from oah.core.model.sessions.delegation import Child, ChildState
 from oah.core.parsing.patch import FilePatch
 from oah.core.policy.delegation.merges import needs_approval
-from oah.core.policy.delegation.texts import is_worth_reporting
+from oah.core.policy.delegation.texts import describe_patch, describe_result, is_worth_reporting, select_page
 from oah.core.policy.delegation.tools import OFFER_TO_KEY, offer_to_lead, require_name
 from oah.core.policy.delegation.waits import Deadlock, NothingToAwait, end_leads_wait
 from oah.errors import InvalidRequest
+from tests.support.samples.breakers import session_value
 from tests.support.samples.run_values import run_value
 
 OFFER = offer_to_lead(["claude-code-direct", "codex-direct"])
 
 
 @pytest.mark.parametrize("offer", [OFFER, OFFER_TO_KEY])
-def test_tools_fit_in_600_tokens_of_three_bytes(offer):
+def test_tools_fit_in_700_tokens_of_three_bytes(offer):
     tools = json.dumps([each.describe() for each in offer.tools], separators=(",", ":"))
-    assert len(tools + offer.instructions) <= 3 * 600
+    assert len(tools + offer.instructions) <= 3 * 700
 
 
 @pytest.mark.parametrize(
@@ -105,3 +106,27 @@ def test_apply_is_approved_only_where_edits_are(level, claude, codex):
 )
 def test_lead_gets_every_end_except_an_empty_wake_and_an_earlier_stop(fields, is_news):
     assert is_worth_reporting(run_value(**{"attempt": 1} | fields), "reader") is is_news
+
+
+def test_long_reply_keeps_both_ends_and_its_pages_have_all_of_it():
+    reply = f"Start {'x' * 45_000} verdict"
+    shown = describe_result("review", run_value(status=RunStatus.COMPLETED, result=reply))
+    assert ("Start x" in shown, 'wait(name="review", page="1")' in shown, shown.endswith("x verdict")) == (True,) * 3
+    assert "".join(select_page(reply, page).partition("\n")[2] for page in "123") == reply
+    for page in ("0", "4", "last"):
+        with pytest.raises(InvalidRequest, match="from 1 to 3"):
+            select_page(reply, page)
+
+
+@pytest.mark.parametrize(("patch", "is_shown"), [(b"+x\n", True), (b"+x\n" * 5_000, False), (b"+x\xff\n", False)])
+def test_key_always_gets_the_command_and_only_a_small_patch(patch, is_shown):
+    child = Child(name="a", session=session_value("ses_1"), state=ChildState.IDLE, run=None, change=None, applied=None)
+    text = describe_patch(child, patch)
+    assert ("oah session apply ses_1" in text, "+x" in text) == (True, is_shown)
+
+
+@pytest.mark.parametrize("tool", OFFER.tools, ids=lambda tool: tool.name)
+def test_claude_code_asks_only_about_apply(tool):
+    options = {"delegate_to": ["shell"], "mcp_servers": {"oah": {"url": "http://127.0.0.1:1"}}}
+    launch = plan_launch(read_builtin_profile("claude-code-direct").options, options, {}, mcp_file="mcp.json")
+    assert (f"mcp__oah__{tool.name}" in str(launch.argv)) == (tool.name != "apply")
