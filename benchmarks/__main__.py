@@ -18,6 +18,7 @@ from benchmarks import (
     repositories,
     screens,
     snapshots,
+    turn_costs,
     turns,
 )
 from benchmarks.report import publish
@@ -36,6 +37,7 @@ BENCHMARKS = {
     "repositories": repositories.measure,
     "screens": screens.measure,
     "snapshots": snapshots.measure,
+    "turn-costs": turn_costs.measure,
     "turns": turns.measure,
 }
 
