@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 from sqlalchemy import BigInteger, Connection, Insert, Select, Table, bindparam, case, cast, func, select
 
 from oah.adapters.sql.columns import is_among, now
-from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.db.constant import Statement, build_upsert
 from oah.adapters.sql.db.statements import Statements
-from oah.adapters.sql.db.transaction import Transaction, build_upsert
+from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.schema.results import actor_usage, repository_usage, review_totals, workspace_usage
 from oah.adapters.sql.schema.runs import runs
 from oah.core.model.access.actor import UNKNOWN, find_run

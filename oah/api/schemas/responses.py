@@ -36,7 +36,9 @@ T = TypeVar("T")
 def json_bytes(document: object) -> bytes:
     """Encode compact UTF-8 JSON, falling back to ASCII escapes if the text has lone surrogates."""
     try:
-        return json.dumps(document, ensure_ascii=False, separators=(",", ":"), default=_json_default).encode()
+        return json.dumps(
+            document, ensure_ascii=False, check_circular=False, separators=(",", ":"), default=_json_default
+        ).encode()
     except UnicodeEncodeError:
         return json.dumps(document, separators=(",", ":"), default=_json_default).encode()
 

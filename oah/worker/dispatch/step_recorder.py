@@ -12,7 +12,8 @@ from oah.ports.store.runs.results import AgentStep, AgentStepStore
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
-BATCH_SIZE = 64
+BATCH_SIZE = 256
+"""Most steps in one transaction. They belong to few sessions, because each has at least one slot."""
 
 
 class StepRecorder:

@@ -10,7 +10,7 @@ from sqlalchemy import Insert, Update, bindparam, select
 
 import oah.adapters.sql
 from oah.adapters.sql.columns import now
-from oah.adapters.sql.db.constant import CompiledStatement, Statement
+from oah.adapters.sql.db.constant import BulkInsert, CompiledStatement, Statement
 from oah.adapters.sql.db.portable import UPDATE_RUN
 from oah.adapters.sql.postgres import database as postgres
 from oah.adapters.sql.postgres.connections import Connector
@@ -38,7 +38,9 @@ def compile_all(dialect):
     compiled = {}
     for statement, name in statements.items():
         core = statement.build(dialect.name)
-        columns = core.table.c.keys() if isinstance(core, Insert | Update) else []
+        columns = (
+            core.table.c.keys() if isinstance(core, Insert | Update) and not isinstance(statement, BulkInsert) else []
+        )
         compiled[name] = CompiledStatement(core, dialect, columns[-1:] if isinstance(core, Update) else columns)
     return compiled
 

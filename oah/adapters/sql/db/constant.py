@@ -16,8 +16,25 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import JSON, BindParameter, ClauseElement, Delete, Dialect, Insert, Select, Update
+from sqlalchemy import (
+    JSON,
+    BindParameter,
+    ClauseElement,
+    ColumnElement,
+    Delete,
+    Dialect,
+    Insert,
+    Select,
+    Table,
+    Update,
+    bindparam,
+    column,
+    func,
+    select,
+)
+from sqlalchemy.dialects import postgresql, sqlite
 from sqlalchemy.sql.compiler import SQLCompiler
+from sqlalchemy.types import TypeEngine
 
 from oah.adapters.sql.columns import now
 
@@ -53,6 +70,58 @@ class Statement:
             if isinstance(value, ClauseElement)
         )
         return _compile(self, dialect, tuple(values), expressions)
+
+    def combine(self, dialect: Dialect, batch: Sequence[Values]) -> Sequence[Values]:
+        """Return the values of each execution that a batch needs."""
+        return batch
+
+
+class BulkInsert(Statement):
+    """An INSERT of which PostgreSQL gets a whole batch in one statement.
+
+    Each statement that is sent costs time in the driver, and lets other threads take the interpreter's lock.
+
+    Args:
+        table: The table to insert into.
+        fields: The type of each value of a row. The values must be plain JSON, and not be named like columns.
+        assign: Takes an expression for each field, and returns the value of each column.
+        replace: The columns to overwrite if a row's primary key exists. A batch must not have a key twice.
+    """
+
+    def __init__(
+        self,
+        table: Table,
+        fields: Mapping[str, TypeEngine[Any]],
+        assign: Callable[[Mapping[str, ColumnElement[Any]]], Mapping[str, ColumnElement[Any]]],
+        *,
+        replace: Sequence[str] = (),
+    ) -> None:
+        def build(dialect: str) -> Insert:
+            statement = build_upsert(dialect, table).inline()
+            if dialect == "postgresql":
+                records = func.jsonb_to_recordset(bindparam("batch", type_=postgresql.JSONB))
+                source = records.table_valued(*(column(name, kind) for name, kind in fields.items()))
+                values = assign(dict(source.render_derived(with_types=True).c.items()))
+                statement = statement.from_select(list(values), select(*values.values()))
+            else:
+                statement = statement.values(
+                    assign({name: bindparam(name, type_=kind) for name, kind in fields.items()})
+                )
+            if not replace:
+                return statement
+            replaced = {name: statement.excluded[name] for name in replace}
+            return statement.on_conflict_do_update(index_elements=list(table.primary_key), set_=replaced)
+
+        super().__init__(build)
+
+    def combine(self, dialect: Dialect, batch: Sequence[Values]) -> Sequence[Values]:
+        """Return one execution for PostgreSQL, and one for each row for SQLite."""
+        return [{"batch": batch}] if batch and dialect.name == "postgresql" else batch
+
+
+def build_upsert(dialect: str, table: Table) -> postgresql.Insert | sqlite.Insert:
+    """Return an INSERT that supports ON CONFLICT in the dialect."""
+    return postgresql.insert(table) if dialect == "postgresql" else sqlite.insert(table)
 
 
 class CompiledStatement:

@@ -40,7 +40,7 @@ UPDATE_RUN = Statement(update(runs).filter_by(id=bindparam("run")))
 UPDATE_ATTEMPT = Statement(update(run_attempts).filter_by(run_id=bindparam("run"), attempt=bindparam("number")))
 COUNT_EVENTS = Statement(
     update(sessions)
-    .filter_by(id=bindparam("session"))
+    .where(is_among(sessions.c.id, "sessions"))
     .values(event_seq=sessions.c.event_seq + bindparam("count"))
     .returning(sessions.c.id, sessions.c.event_seq)
 )
@@ -129,7 +129,7 @@ class PortableStatements(ABC):
 
     def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: Values) -> None:
         """Append an event with a preassigned number to a locked session."""
-        self.execute(COUNT_EVENTS, session=session, count=1)
+        self.execute(COUNT_EVENTS, sessions=[session], count=1)
         self.execute(
             _INSERT_EVENT, session_id=session, number=number, run_id=run, attempt=attempt, type=kind, data=data
         )

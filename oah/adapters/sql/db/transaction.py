@@ -7,18 +7,17 @@ sends each statement at once. Work that every turn of an agent causes belongs in
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property
 from itertools import count
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, Insert, Table, bindparam, func, insert, select, update
-from sqlalchemy.dialects import postgresql, sqlite
+from sqlalchemy import ColumnElement, Connection, Insert, Integer, Table, Text, bindparam, func, insert, select, update
 
-from oah.adapters.sql.columns import now
-from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.columns import Json, now
+from oah.adapters.sql.db.constant import BulkInsert, Statement, build_upsert
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.portable import COUNT_EVENTS, LOCK_SESSIONS
 from oah.adapters.sql.db.rows import to_datetime
@@ -33,9 +32,18 @@ from oah.ports.store.protocol import RunTransitionResult
 from oah.ports.telemetry import Telemetry
 
 
-def build_upsert(dialect: str, table: Table) -> postgresql.Insert | sqlite.Insert:
-    """Return an INSERT that supports ON CONFLICT in the dialect."""
-    return postgresql.insert(table) if dialect == "postgresql" else sqlite.insert(table)
+def _assign_event(new: Mapping[str, ColumnElement[Any]]) -> dict[str, ColumnElement[Any]]:
+    """The session's counter already includes the event, and the `later` ones of its batch."""
+    last_number = select(sessions.c.event_seq).where(sessions.c.id == new["session"]).scalar_subquery()
+    return {
+        "session_id": new["session"],
+        "number": last_number - new["later"],
+        "run_id": new["run"],
+        "attempt": new["of_attempt"],
+        "type": new["kind"],
+        "data": new["details"],
+        "at": now(),
+    }
 
 
 def _build_counter_change(dialect: str) -> Insert:
@@ -44,14 +52,17 @@ def _build_counter_change(dialect: str) -> Insert:
     return counter.on_conflict_do_update(index_elements=["workspace_id", "part"], set_={"queued": total})
 
 
-_LAST_EVENT = select(sessions.c.event_seq).filter_by(id=bindparam("session")).scalar_subquery()
 _LAST_STEP = select(func.coalesce(func.max(run_steps.c.number), 0)).where(run_steps.c.run_id == bindparam("run"))
 _THE_SESSION = update(sessions).filter_by(id=bindparam("session"))
 
 NEXT_STEP_NUMBER = _LAST_STEP.scalar_subquery() + 1
 """The number for a new step of the run in the parameter `run`."""
 _READ_CLOCK = Statement(select(now().label("now")))
-_APPEND_EVENT = Statement(insert(run_events).values(number=_LAST_EVENT - bindparam("later"), at=now()).inline())
+_APPEND_EVENTS = BulkInsert(
+    run_events,
+    {"session": Text(), "later": Integer(), "run": Text(), "of_attempt": Integer(), "kind": Text(), "details": Json},
+    _assign_event,
+)
 _APPEND_STEP = Statement(insert(run_steps).values(number=NEXT_STEP_NUMBER, at=now()).inline())
 _TAKE_POSITIONS = Statement(
     _THE_SESSION.values(next_position=sessions.c.next_position + bindparam("count")).returning(
@@ -104,10 +115,18 @@ class Repository:
         self._count_committed(transaction)
 
     @contextmanager
-    def _hot_transaction(self, sessions_to_lock: Iterable[SessionId] = ()) -> Iterator[HotTransaction]:
-        """Open a transaction for constant statements. The session locks are sent with its first statements."""
+    def _hot_transaction(
+        self, sessions_to_lock: Iterable[SessionId], *, reads_sessions: bool = True
+    ) -> Iterator[HotTransaction]:
+        """Open a transaction for constant statements. The session locks are sent with its first statements.
+
+        Without `reads_sessions`, the transaction's `sessions` stay empty, which saves loading their rows.
+        """
+        ids = sorted(set(sessions_to_lock))
         with self._database.hot() as sql:
-            transaction = HotTransaction(sql, self._database.part, sorted(set(sessions_to_lock)))
+            if not reads_sessions:
+                sql.lock_only(ids)
+            transaction = HotTransaction(sql, self._database.part, ids if reads_sessions else ())
             yield transaction
             transaction.write_counts()
         self._count_committed(transaction)
@@ -173,13 +192,16 @@ class HotTransaction:
     def defer_events(self, events: Sequence[NewEvent]) -> Callable[[], list[int]]:
         """Append events, and return a function that gets their numbers. After the commit, it costs no round trip."""
         totals = Counter(event.session_id for event in events)
-        counted = self.hot.execute_many(COUNT_EVENTS, [{"session": each, "count": n} for each, n in totals.items()])
+        by_total = defaultdict(list)
+        for session_id, total in totals.items():
+            by_total[total].append(session_id)
+        counted = self.hot.execute_many(COUNT_EVENTS, [{"sessions": ids, "count": n} for n, ids in by_total.items()])
         rows: list[dict[str, Any]] = []
-        for event in events:
-            totals[event.session_id] -= 1
-            place = {"session": event.session_id, "later": totals[event.session_id]}
-            rows.append({**event._asdict(), "data": dict(event.data), **place})
-        self.hot.execute_many(_APPEND_EVENT, rows)
+        for session_id, kind, run_id, attempt, data in events:
+            totals[session_id] -= 1
+            place = {"session": session_id, "later": totals[session_id]}
+            rows.append({**place, "run": run_id, "of_attempt": attempt, "kind": kind, "details": dict(data)})
+        self.hot.execute_many(_APPEND_EVENTS, rows)
 
         def list_numbers() -> list[int]:
             last = dict(counted())

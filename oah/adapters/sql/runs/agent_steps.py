@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from sqlalchemy import bindparam, func, insert, select
+from sqlalchemy import ColumnElement, Integer, Text, case, func, select
 
-from oah.adapters.sql.columns import is_among, now
-from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.columns import Json, is_among, now
+from oah.adapters.sql.db.constant import BulkInsert, Statement
 from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.text import sanitize_json, sanitize_text
 from oah.adapters.sql.db.transaction import HotTransaction, NewEvent, Repository
 from oah.adapters.sql.runs.fences import defer_active_fences
-from oah.adapters.sql.runs.steps import UPDATE_STEP
-from oah.adapters.sql.schema.runs import run_steps
+from oah.adapters.sql.schema.runs import run_steps, runs
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.step import StepReport
@@ -24,14 +22,40 @@ from oah.ports.store.runs.results import AgentStep
 from oah.ports.store.runs.steps import MAX_STEPS_PER_RUN
 from oah.ports.store.types import RunFence
 
+
+def _assign_step(new: Mapping[str, ColumnElement[Any]]) -> dict[str, ColumnElement[Any]]:
+    return {
+        "run_id": new["run"],
+        "number": new["step"],
+        "attempt": new["of_attempt"],
+        "call_id": new["call"],
+        "kind": new["step_kind"],
+        "name": new["step_name"],
+        "data": new["details"],
+        "outcome": new["ending"],
+        "at": now(),
+        "ended_at": case((new["ending"].is_not(None), now())),
+    }
+
+
 _c = run_steps.c
-_READ_LAST_NUMBER = Statement(select(func.max(_c.number).label("number")).where(_c.run_id == bindparam("run")))
+_LAST_NUMBER = select(func.max(_c.number)).where(_c.run_id == runs.c.id).label("number")
+_READ_LAST_NUMBERS = Statement(select(runs.c.id, _LAST_NUMBER).where(is_among(runs.c.id, "runs")))
 _READ_CALLS = Statement(
-    select(_c.run_id, _c.attempt, _c.call_id, _c.number, _c.kind, _c.name, _c.data, _c.ended_at)
-    .where(_c.run_id == bindparam("run"), is_among(_c.call_id, "calls"))
-    .order_by(_c.number)
+    select(_c.run_id, _c.attempt, _c.call_id, _c.number, _c.kind, _c.name, _c.data, _c.ended_at).where(
+        is_among(_c.run_id, "runs"), is_among(_c.call_id, "calls")
+    )
 )
-_INSERT_STEP = Statement(insert(run_steps).values(at=now()))
+_WRITE_STEPS = BulkInsert(
+    run_steps,
+    {
+        **dict.fromkeys(("run", "call", "step_kind", "step_name", "ending"), Text()),
+        **dict.fromkeys(("step", "of_attempt"), Integer()),
+        "details": Json,
+    },
+    _assign_step,
+    replace=("name", "data", "outcome", "ended_at"),
+)
 
 
 class AgentStepRepository(Repository):
@@ -39,7 +63,7 @@ class AgentStepRepository(Repository):
 
     def record(self, steps: Sequence[AgentStep]) -> Mapping[SessionId, int]:
         """Store steps under their fences, and return the last new event number of each session."""
-        with self._hot_transaction(step.fence.session_id for step in steps) as transaction:
+        with self._hot_transaction((step.fence.session_id for step in steps), reads_sessions=False) as transaction:
             active_fences = defer_active_fences(transaction, {step.fence for step in steps})
             batch = _StepBatch(transaction, steps)
             active = active_fences()
@@ -50,6 +74,7 @@ class AgentStepRepository(Repository):
                     batch.start(step.fence, step.report)
                 else:
                     batch.finish(step.fence, step.report)
+            transaction.hot.execute_many(_WRITE_STEPS, list(batch.rows.values()))
             numbers = transaction.defer_events(batch.events)
         return {event.session_id: number for event, number in zip(batch.events, numbers(), strict=True)}
 
@@ -64,22 +89,21 @@ class _Call:
 
 
 class _StepBatch:
-    """Reads the stored steps first, so that the number of round trips does not grow with the batch."""
+    """Reads the stored steps first, and collects the changes, so that few statements serve a whole batch."""
 
     def __init__(self, transaction: HotTransaction, steps: Sequence[AgentStep]) -> None:
-        self._sql = transaction.hot
-        call_ids = defaultdict(set)
-        for step in steps:
-            call_ids[step.fence.run_id].add(step.report.call_id)
-        last = self._sql.execute_many(_READ_LAST_NUMBER, [{"run": run} for run in call_ids])
-        stored = self._sql.execute_many(_READ_CALLS, [{"run": run, "calls": ids} for run, ids in call_ids.items()])
-        self._last_numbers = {run: row.number or 0 for run, row in zip(call_ids, last(), strict=True)}
+        run_ids = {step.fence.run_id for step in steps}
+        last = transaction.hot.execute(_READ_LAST_NUMBERS, runs=run_ids)
+        stored = transaction.hot.execute(_READ_CALLS, runs=run_ids, calls={step.report.call_id for step in steps})
+        self._last_numbers = {row.id: row.number or 0 for row in last()}
         self._calls = {
             (row.run_id, row.attempt, row.call_id): _Call(
                 row.number, row.kind, row.name, decode_description(row.data), ended=row.ended_at is not None
             )
             for row in stored()
         }
+        self.rows: dict[tuple[str, int], dict[str, Any]] = {}
+        """The latest values of each changed step, by run and number."""
         self.events: list[NewEvent] = []
 
     def start(self, fence: RunFence, report: StepReport) -> None:
@@ -91,9 +115,7 @@ class _StepBatch:
         call = _Call(number, report.kind.value, sanitize_text(report.name), sanitize_json(report.data))
         self._calls[key] = call
         step = {"kind": call.kind, "name": call.name, "data": call.data}
-        self._sql.execute(
-            _INSERT_STEP, run_id=fence.run_id, number=number, attempt=fence.attempt, call_id=report.call_id, **step
-        )
+        self._set_row(fence, report, call)
         self._add_event(fence, EventType.RUN_STEP_STARTED, {"step": number, **step})
 
     def finish(self, fence: RunFence, report: StepReport) -> None:
@@ -102,11 +124,23 @@ class _StepBatch:
             return
         call.ended = True
         data = sanitize_json(report.data)
-        step = {"name": sanitize_text(report.name) or call.name, "outcome": str(report.outcome)}
-        merged = {**call.data, **data}
-        self._sql.execute(UPDATE_STEP, run=fence.run_id, step=call.number, ended_at=now(), data=merged, **step)
-        event = {"step": call.number, "kind": call.kind, **step, "data": data}
+        call.name = sanitize_text(report.name) or call.name
+        call.data = {**call.data, **data}
+        self._set_row(fence, report, call)
+        event = {"step": call.number, "kind": call.kind, "name": call.name, "outcome": report.outcome, "data": data}
         self._add_event(fence, EventType.RUN_STEP_FINISHED, event)
+
+    def _set_row(self, fence: RunFence, report: StepReport, call: _Call) -> None:
+        self.rows[fence.run_id, call.number] = {
+            "run": fence.run_id,
+            "step": call.number,
+            "of_attempt": fence.attempt,
+            "call": report.call_id,
+            "step_kind": call.kind,
+            "step_name": call.name,
+            "details": call.data,
+            "ending": report.outcome,
+        }
 
     def _add_event(self, fence: RunFence, kind: EventType, data: Mapping[str, Any]) -> None:
         self.events.append(NewEvent(fence.session_id, kind, fence.run_id, fence.attempt, data))

@@ -158,9 +158,7 @@ class AttemptRepository(Repository):
         ids = sorted({settlement.fence.session_id for settlement in settlements})
         merged = [settlement for settlement in settlements if _must_merge_report(settlement)]
         needs_sessions = bool(merged) or any(settlement.retry is not None for settlement in settlements)
-        with self._hot_transaction(ids if needs_sessions else ()) as transaction:
-            if not needs_sessions:
-                transaction.hot.lock_only(ids)
+        with self._hot_transaction(ids, reads_sessions=needs_sessions) as transaction:
             ledger = AttemptLedger(transaction, [settlement.fence for settlement in merged])
             done, due = _retry_or_end(transaction, settlements)
             queue_states: dict[str, SessionQueueState] = {

@@ -42,7 +42,7 @@ _IS_OPEN_WAIT = (
     run_steps.c.ended_at.is_(None),
 )
 
-UPDATE_STEP = Statement(update(run_steps).where(*_IS_STEP))
+_UPDATE_STEP = Statement(update(run_steps).where(*_IS_STEP))
 READ_STEP = Statement(select(*_STEP_COLUMNS).where(*_IS_STEP))
 _READ_OPEN_WAIT = Statement(select(*_STEP_COLUMNS).where(*_IS_OPEN_WAIT).order_by(run_steps.c.number.desc()).limit(1))
 _END_WAITS = Statement(update(run_steps).where(*_IS_OPEN_WAIT).values(ended_at=now(), outcome=StepOutcome.COMPLETED))
@@ -380,7 +380,7 @@ def _get_step(transaction: HotTransaction, run_id: RunId, number: int) -> Step:
 
 def update_step(transaction: HotTransaction, run_id: RunId, number: int, values: dict[str, Any]) -> None:
     """Update the given columns of a step."""
-    transaction.hot.execute(UPDATE_STEP, run=run_id, step=number, **values)
+    transaction.hot.execute(_UPDATE_STEP, run=run_id, step=number, **values)
 
 
 def record_activity(transaction: HotTransaction, run: Run) -> None:

@@ -55,7 +55,7 @@ class SqliteStatements(SqliteSubmit, SqliteExecution, SqliteOutbox):
     def execute_many(self, statement: Statement, batch: Sequence[Values]) -> Rows:
         """See `Statements`."""
         rows = []
-        for values in batch:
+        for values in statement.combine(DIALECT, batch):
             compiled = statement.compile(DIALECT, values)
             rows += compiled.name_columns(self._cursor.execute(compiled.text, compiled.encode(values)))
         return lambda: rows

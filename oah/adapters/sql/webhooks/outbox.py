@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from sqlalchemy import select, text
 
 from oah.adapters.sql.columns import is_among, now
-from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.db.constant import Statement, build_upsert
 from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import decode_json
-from oah.adapters.sql.db.transaction import HotTransaction, build_upsert
+from oah.adapters.sql.db.transaction import HotTransaction
 from oah.adapters.sql.schema.maintenance import webhook_deliveries, webhooks
 from oah.core.model.runs.run import Run
 from oah.core.policy.webhooks.delivery import QUESTION_ASKED
