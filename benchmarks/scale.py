@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -22,13 +22,18 @@ from benchmarks.report import Report, describe_machine, progress, publish, table
 from benchmarks.simulated_fleet import LANE, LEASE, SLOTS, SimulatedFleet
 from benchmarks.world import BenchmarkEnv, benchmark_env, cpu_seconds
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
-from oah.core.model.ids import SessionId
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.ids import RunId, SessionId
+from oah.core.model.runs.run import RunClass
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.watches.watch import REPOSITORY_LABEL
+from oah.core.policy.runs.children import ChildBounds
+from oah.ports.store.sessions.children import ParentAttempt
 from oah.ports.store.sessions.short_ids import IdKind
-from oah.ports.store.types import ListFilter, RunFilter
+from oah.ports.store.types import ListFilter, NewRun, RunFilter, SubmitLimits
 from tests.compatibility.versions import PREVIOUS
 from tests.support.checks.query_plans import pages
+from tests.support.samples.breakers import failure_of, session_value
 
 REAL_WORKERS = 2
 SMALL_FLEET = 10
@@ -36,6 +41,11 @@ SMALL_HISTORY = 10_000
 WORKSPACES = 500
 SAMPLE_SECONDS = 10
 """Long enough to include two refreshes of the shared reading of the registry."""
+RUNS_PER_LEAD = 10
+CHILDREN_PER_LEAD = 3
+_UNSERVED = Lane("unserved", "exec")
+"""A pool without workers, in which children and the runs behind the breaker stay queued."""
+_ACTIVE_ATTEMPTS = "SELECT session_id, id, attempt, claim_token FROM runs WHERE status = 'running' ORDER BY id"
 STREAMING_RUNS = 1_000
 EVENTS_PER_RUN_MINUTE = 114
 _EXPIRED_EVENTS = f"""
@@ -55,7 +65,10 @@ class FleetResult:
 
 
 def measure_fleet(workers: int, source: Path | None) -> FleetResult:
-    """Grow a fleet, fill its slots and lose a third of it. `source` holds another release to run."""
+    """Grow a fleet, fill its slots, add leads and an open breaker, and lose a third of the workers.
+
+    `source` holds another release to run.
+    """
     with deploy(source) as deployment:
         env = deployment.env
         env.store.migrate()  # The simulated workers need this schema, which the previous release can also use.
@@ -72,7 +85,11 @@ def measure_fleet(workers: int, source: Path | None) -> FleetResult:
             large = _measure_requests(deployment)
             _queue_runs(deployment, (workers - REAL_WORKERS) * SLOTS)
             fleet.start_runs()
-            recovery = _measure_recovery(env, fleet, controllers, lost=workers // 3)
+            recovery = {"Cores of both controllers with plain runs": _measure_cores(controllers)}
+            recovery[f"The same after {_add_leads(env):,} of them have become leads"] = _measure_cores(controllers)
+            _hold_behind_breaker(deployment, workers)
+            recovery[f"The same with {workers:,} more sessions behind an open breaker"] = _measure_cores(controllers)
+            recovery |= _measure_recovery(env, fleet, controllers, lost=workers // 3)
             deployment.client.execute("true", agent="exec", timeout=120, check=True)
         return FleetResult({name: (small[name], large[name]) for name in small}, recovery)
 
@@ -84,6 +101,44 @@ def _queue_runs(deployment: Deployment, count: int) -> None:
         env.store.sessions.create_session(Session(each, DEFAULT_WORKSPACE, LANE, SessionState.OPEN, datetime.now(UTC)))
     deployment.submit(sessions, count, "true")
     wait_until(lambda: sum(each.sessions for each in env.broker.queue_stats().ready) >= count)
+
+
+def _add_leads(env: BenchmarkEnv) -> int:
+    """Give some of the active runs children with queued tasks, and return the number of these leads."""
+    leads = env.query(_ACTIVE_ATTEMPTS)[::RUNS_PER_LEAD]
+    for lead, run_id, attempt, token in leads:
+        parent = ParentAttempt(lead, run_id, attempt, token, ChildBounds())
+        for number in range(CHILDREN_PER_LEAD):
+            session = Session(
+                SessionId(env.ids.new("ses")), DEFAULT_WORKSPACE, _UNSERVED, SessionState.OPEN, datetime.now(UTC)
+            )
+            child = env.store.delegation.add_child(
+                lead, f"child-{number}", replace(session, parent_run_id=run_id), parent
+            )
+            task = NewRun(id=RunId(env.ids.new("run")), workspace_id=DEFAULT_WORKSPACE, session_id=child, input="true")
+            task = replace(task, run_class=RunClass.SUBAGENT, parent_run_id=run_id, parent=parent)
+            [result] = env.store.submissions.submit([task], limits=SubmitLimits())
+            if isinstance(result, Exception):
+                raise result
+    return len(leads)
+
+
+def _hold_behind_breaker(deployment: Deployment, count: int) -> None:
+    """Queue runs in sessions that share a provider's key, and let that key fail until the leader holds them."""
+    env = deployment.env
+    sessions = [session_value(env.ids.new("ses"), lane=_UNSERVED) for _ in range(count)]
+    for each in sessions:
+        env.store.sessions.create_session(each)
+    deployment.submit([each.id for each in sessions], count, "true")
+    for number, each in enumerate(sessions[:SMALL_FLEET]):
+        env.store.breakers.record_failure(failure_of(each, datetime.now(UTC), worker_id=f"simulated-{number}.0"))
+    wait_until(lambda: env.query("SELECT count(*) FROM sessions WHERE held = 1")[0][0] >= count * 0.8)
+
+
+def _measure_cores(pids: list[int]) -> float:
+    before = cpu_seconds(pids)
+    time.sleep(SAMPLE_SECONDS)
+    return (cpu_seconds(pids) - before) / SAMPLE_SECONDS
 
 
 def _measure_requests(deployment: Deployment) -> dict[str, float]:
