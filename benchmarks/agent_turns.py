@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from statistics import median
 
 from benchmarks import workload
@@ -51,17 +51,19 @@ class TurnLoad:
 
     deployment: Deployment
     sessions: Sequence[str]
+    turn: workload.Turn = field(default_factory=workload.Turn)
+    turns_per_viewer: int = workload.TURNS_PER_VIEWER
 
     def fill(self, turns: int) -> None:
         """Pause dispatch and queue the turns."""
         self.deployment.client.pause("all")
-        self.deployment.submit(self.sessions, turns)
+        self.deployment.submit(self.sessions, turns, self.turn.to_input())
 
     def drain(self, turns: int) -> Drain:
         """Execute the queued turns with their viewers, and check that every record was stored."""
         deployment = self.deployment
         queued = deployment.env.query("SELECT id FROM runs WHERE status = 'queued' ORDER BY id")
-        watched = [run_id for (run_id,) in queued[:: workload.TURNS_PER_VIEWER]]
+        watched = [run_id for (run_id,) in queued[:: self.turns_per_viewer]]
         [before] = deployment.env.query(_RECORDS)
         key = key_path(deployment.env.directory / "data")
         with ExitStack() as clients, ThreadPoolExecutor(len(watched)) as pool:
@@ -76,7 +78,7 @@ class TurnLoad:
                 seen = {sum(map(_ends_tool_call, each.result())) for each in viewers}
         [after] = deployment.env.query(_RECORDS)
         stored = [(now - then) / turns for now, then in zip(after, before, strict=True)]
-        if seen != {workload.TOOL_CALLS} or stored != [workload.TOOL_CALLS, workload.OUTPUT_TOKENS]:
+        if seen != {self.turn.calls} or stored != [self.turn.calls, workload.OUTPUT_TOKENS]:
             raise RuntimeError(f"records are missing: viewers saw {seen} calls; calls and tokens per turn: {stored}")
         return Drain(runs_per_second(deployment.completed(turns)), {name: us / 1e3 for name, us in cpu.items()})
 

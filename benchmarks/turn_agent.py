@@ -20,16 +20,18 @@ def send_update(kind: str, **fields: Any) -> None:
     send(method="session/update", params={"sessionId": "s", "update": {"sessionUpdate": kind, **fields}})
 
 
-def work(request_id: int) -> dict[str, Any]:
+def work(request_id: int, turn: workload.Turn) -> dict[str, Any]:
     """Report the text and the tool calls, and return the turn's result."""
-    for number in range(workload.TOOL_CALLS):
+    for number in range(turn.calls):
         call = f"{request_id}-{number}"
         send_update("agent_message_chunk", content={"type": "text", "text": workload.TEXT})
         send_update(
             "tool_call", toolCallId=call, title=workload.TOOL_NAME, status="in_progress", rawInput=workload.TOOL_INPUT
         )
-        time.sleep(workload.TOOL_SECONDS)
+        time.sleep(turn.call_seconds)
         send_update("tool_call_update", toolCallId=call, status="completed", rawOutput=workload.TOOL_OUTPUT)
+    if not turn.calls:
+        send_update("agent_message_chunk", content={"type": "text", "text": workload.TEXT})
     tokens = {"inputTokens": workload.INPUT_TOKENS, "outputTokens": workload.OUTPUT_TOKENS}
     return {"stopReason": "end_turn", "usage": {**tokens, "totalTokens": sum(tokens.values())}}
 
@@ -40,7 +42,8 @@ def main() -> None:
         if request.get("method") == "initialize":
             send(id=request["id"], result={"protocolVersion": 1, "agentCapabilities": {"loadSession": True}})
         elif request.get("method") == "session/prompt":
-            send(id=request["id"], result=work(request["id"]))
+            turn = workload.Turn.from_input(request["params"]["prompt"][-1]["text"])
+            send(id=request["id"], result=work(request["id"], turn))
         elif "id" in request:
             send(id=request["id"], result={"sessionId": "s"})
 

@@ -13,12 +13,13 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from statistics import median
 
 from benchmarks import workload
-from benchmarks.agent_turns import AGENTS, TurnLoad, prepare_load
+from benchmarks.agent_turns import ACP_PROCESS, IN_WORKER, TurnLoad, prepare_load
 from benchmarks.deployment import Deployment, deploy
 from benchmarks.previous_release import PROJECT, previous_source
 from benchmarks.report import Report, describe_machine, progress, table
@@ -28,6 +29,8 @@ from tests.compatibility.versions import PREVIOUS
 SLOTS = 8
 TURNS = 96
 REQUESTS = 100
+SLOW_TURN = workload.Turn(calls=20, call_seconds=0.15)
+"""Its calls are so far apart that each is stored on its own, as those of a real agent are."""
 
 Costs = Mapping[str, float]
 """CPU milliseconds by operation."""
@@ -77,20 +80,34 @@ def compare_deployments(source: Path, rounds: int) -> list[Sequence[Costs]]:
     """Return each round's costs in all processes, for the previous release and for this one."""
     pairs: list[Sequence[Costs]] = []
     with deploy(source) as old, deploy() as new, ThreadPoolExecutor(2) as pool:
-        for name, agent in AGENTS.items():
-            progress(name)
+        for agent, measure_load in ((IN_WORKER, _measure_in_worker), (ACP_PROCESS, _measure_process)):
+            progress(f"turns of {agent}")
             with ExitStack() as workers:
                 loads = [workers.enter_context(prepare_load(each, agent, SLOTS)) for each in (old, new)]
-                pairs += [list(pool.map(partial(_measure_turns, name), loads)) for _ in range(rounds)]
+                pairs += [list(pool.map(measure_load, loads)) for _ in range(rounds)]
         progress("requests")
         pairs += [list(pool.map(_measure_requests, (old, new))) for _ in range(rounds)]
     return pairs
 
 
-def _measure_turns(name: str, load: TurnLoad) -> Costs:
-    load.fill(TURNS)
-    cpu = load.drain(TURNS).cpu_ms
-    return {f"A turn of {workload.TOOL_CALLS} tool calls in all processes: {name}": sum(cpu.values())}
+def _measure_in_worker(load: TurnLoad) -> Costs:
+    watched = replace(load, turn=SLOW_TURN, turns_per_viewer=1)
+    return {
+        "A tool call with a viewer, in all processes": _measure_turns(watched, 2) / SLOW_TURN.calls,
+        "A turn with tool calls, in all processes": _measure_turns(load, TURNS),
+    }
+
+
+def _measure_process(load: TurnLoad) -> Costs:
+    return {
+        "The same turn with an ACP process": _measure_turns(load, TURNS),
+        "A short turn with usage and an ACP process": _measure_turns(replace(load, turn=workload.Turn(calls=0)), TURNS),
+    }
+
+
+def _measure_turns(load: TurnLoad, count: int) -> float:
+    load.fill(count)
+    return sum(load.drain(count).cpu_ms.values())
 
 
 def _measure_requests(deployment: Deployment) -> Costs:

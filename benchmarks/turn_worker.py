@@ -19,10 +19,11 @@ from oah.ports.agent import TurnControl, TurnRequest, TurnResult, TurnStatus
 
 def run_turn(_: NoopAgent, request: TurnRequest, control: TurnControl) -> TurnResult:
     """Report the text and the tool calls of the workload, and return its usage."""
-    for call in map(str, range(workload.TOOL_CALLS)):
+    turn = workload.Turn.from_input(request.input)
+    for call in map(str, range(turn.calls)):
         control.on_output(workload.TEXT)
         control.on_step(StepReport(call, StepKind.TOOL, workload.TOOL_NAME, data={"input": workload.TOOL_INPUT}))
-        time.sleep(workload.TOOL_SECONDS)
+        time.sleep(turn.call_seconds)
         control.on_step(StepReport(call, StepKind.TOOL, "", StepOutcome.COMPLETED, {"output": workload.TOOL_OUTPUT}))
     usage = Usage(input_tokens=workload.INPUT_TOKENS, output_tokens=workload.OUTPUT_TOKENS)
     return TurnResult(status=TurnStatus.COMPLETED, output=workload.TEXT, exit_code=0, keep_warm=True, usage=usage)
