@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
 
 from oah.cli.arguments import search_option, selection_options, workspace_option
-from oah.cli.errors import print_warning
 from oah.cli.spec_options import CLASSES
-from oah.errors import OahError
-
-if TYPE_CHECKING:
-    from oah.client import Client
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _RECOVERY_STATES = ("requeued", "failed", "quarantined")
@@ -47,20 +42,3 @@ def reject_empty_filters(filters: Mapping[str, Any]) -> None:
     """Refuse an empty value, which is usually an unset shell variable and could select too much."""
     if any(isinstance(value, str) and not value.strip() for value in (*filters.values(), *filters.get("label", ()))):
         raise click.UsageError("a filter is empty")
-
-
-def warn_about_unmatched_names(filters: Mapping[str, Any], client: Client | None) -> None:
-    """Warn about the pool and the worker of filters that have matched no run, unless the API confirms the name."""
-    for kind in ("pool", "worker"):
-        name = filters.get(kind)
-        if name and (client is None or not _is_confirmed(client, kind, name)):
-            print_warning(f"no run matches; check --{kind} {name!r} against `oah {kind} list`")
-
-
-def _is_confirmed(client: Client, kind: str, name: str) -> bool:
-    look_up = client.pool if kind == "pool" else client.worker
-    try:
-        look_up(name)
-    except OahError:  # The name is unknown, or the key may not see the fleet.
-        return False
-    return True

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from oah.client.base import ClientBase, format_timestamp, omit_none, quote_id, to_seconds
-from oah.client.encoding import Ref, id_of, with_ids
+from oah.client.encoding import Ref, encode_query, id_of
 from oah.client.transport import Json
 from oah.core import documents
 
@@ -54,19 +54,25 @@ class JobCalls(ClientBase):
         return self._fetch(documents.Run, "POST", f"/v1/runs/{quote_id(run_id)}/dismiss")
 
     def cancel_many(
-        self, run_ids: Iterable[Ref], *, grace: timedelta | float | None = None, force: bool = False
+        self,
+        run_ids: Iterable[Ref] | None = None,
+        *,
+        filter: Json | None = None,  # noqa: A002 - the name of the field in the interface
+        grace: timedelta | float | None = None,
+        force: bool = False,
     ) -> list[documents.Cancellation]:
         """Cancel runs and their children in one transaction, so that none starts in between.
 
         Args:
             run_ids: Up to 10,000 runs. Short IDs work in lists of up to 100.
+            filter: The filters of `runs`, to use instead of `run_ids`. They may select up to 10,000 unfinished runs.
             grace: Time until the agents are killed. Defaults to the workers' signal escalation.
             force: Kill the agents immediately.
 
         Returns:
             The result of `cancel` for each run that was found.
         """
-        body = omit_none(run_ids=list(map(id_of, run_ids)), grace_seconds=to_seconds(grace), force=force or None)
+        body = _select_runs(run_ids, filter) | omit_none(grace_seconds=to_seconds(grace), force=force or None)
         return list(self._request("POST", "/v1/runs/cancel", body=body)["items"])
 
     def requeue_many(
@@ -79,10 +85,8 @@ class JobCalls(ClientBase):
     ) -> documents.RequeueResult:
         """Requeue finished runs by ID or by filter.
 
-        The filter accepts `status` (one or several; by default `failed` and `timed_out`), `error_code`,
-        `recovery_state`, `workspace`, `agent`, `session`, `pool`, `worker`, `actor`, `label` (a list), `parent`,
-        `run_class`, `q`, `created_after`, `since` and `until`. The last two apply to the end time. Times are
-        aware datetimes or RFC 3339 strings.
+        The filter accepts the filters of `runs`. `status` defaults to `failed` and `timed_out`, and `since` and `until`
+        apply to the end time.
 
         Args:
             run_ids: IDs of the runs.
@@ -96,9 +100,7 @@ class JobCalls(ClientBase):
         Raises:
             InvalidRequest: If the filter is invalid, or both or neither of `run_ids` and `filter` are given.
         """
-        encoded_filter = None if filter is None else with_ids(filter, "session", "parent")
-        ids = None if run_ids is None else list(map(id_of, run_ids))
-        body = omit_none(run_ids=ids, filter=encoded_filter, dry_run=dry_run or None, reason=reason)
+        body = _select_runs(run_ids, filter) | omit_none(dry_run=dry_run or None, reason=reason)
         return self._fetch(documents.RequeueResult, "POST", "/v1/runs/requeue", body=body, once=True)
 
     def jobs(self, /, *, limit: int | None = None, **filters: Any) -> list[documents.Job]:
@@ -194,3 +196,11 @@ class JobCalls(ClientBase):
             The records, newest first.
         """
         return self._list("/v1/audit", {**filters, "since": format_timestamp(since)}, limit=limit)
+
+
+def _select_runs(run_ids: Iterable[Ref] | None, filters: Json | None) -> Json:
+    """Encode a selection. The filters take the form that they have in a query, so that an age stays an age."""
+    encoded = None if filters is None else encode_query(filters)
+    if encoded is not None and isinstance(encoded.get("label"), str):
+        encoded["label"] = [encoded["label"]]  # Release 0.8.0 accepts only a list.
+    return omit_none(run_ids=None if run_ids is None else list(map(id_of, run_ids)), filter=encoded)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import Annotated
 
 from fastapi import Depends, Query
@@ -11,11 +10,10 @@ from oah.api.auth import Caller
 from oah.api.schemas.requests import Filter
 from oah.api.state import ApiStateDep
 from oah.core.model.access.actor import CALLER
-from oah.core.parsing.values import parse_timestamp
 from oah.core.policy.access.admission import parse_label_filter
 from oah.core.policy.access.sign_in import normalize_actor
-from oah.errors import InvalidRequest
 from oah.ports.store.types import ListFilter
+from oah.services.runs.selection import parse_time
 
 _TIME_FORMS = "An ISO 8601 date or time (UTC by default), or an age such as `2h`."
 
@@ -63,16 +61,9 @@ async def parse_list_filter(
         cwd=cwd,
         actor=actor,
         labels=tuple(map(parse_label_filter, label or ())),
-        since=_parse_time("since", since, now),
-        until=_parse_time("until", until, now),
+        since=parse_time("since", since, now),
+        until=parse_time("until", until, now),
     )
-
-
-def _parse_time(name: str, text: str | None, now: datetime) -> datetime | None:
-    try:
-        return None if text is None else parse_timestamp(text, now=now, zone=UTC)
-    except ValueError as error:
-        raise InvalidRequest(f"{name}: {error}") from None
 
 
 ListFilterDep = Annotated[ListFilter, Depends(parse_list_filter)]

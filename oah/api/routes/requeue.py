@@ -6,10 +6,11 @@ from dataclasses import asdict
 from typing import Annotated, Literal
 
 from fastapi import APIRouter
-from pydantic import AwareDatetime, Field
+from pydantic import Field
 from starlette.responses import Response
 
-from oah.api.auth import Caller, Principal, needs_scope
+from oah.api.auth import Caller, needs_scope
+from oah.api.dependencies.run_selection import RequeueFilterBody, warn_of_unknown_names
 from oah.api.openapi.responses import returns
 from oah.api.routes.jobs import job_document
 from oah.api.routes.sessions import build_fork
@@ -19,15 +20,12 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId
-from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
 from oah.core.policy.access import admission
 from oah.core.policy.maintenance.requeue import describe_current_files
 from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
 from oah.ports.store.maintenance.jobs import Job
-from oah.ports.store.maintenance.requeue import RequeueFilter, RequeueOutcome, RequeueResult
-from oah.ports.store.sessions.short_ids import IdKind
-from oah.services.access import workspaces
+from oah.ports.store.maintenance.requeue import RequeueCount, RequeueOutcome, RequeueResult
 from oah.services.maintenance import requeue
 from oah.services.runs.restart import RestartRun
 from oah.services.runs.sessions import require_pool
@@ -43,29 +41,6 @@ class ReasonBody(Body):
         description="Send the input again, continue the turn, or submit a new run to a fork with the original files.",
     )
     reason: str | None = Field(default=None, description="Reason to record.")
-
-
-class RequeueFilterBody(Body):
-    """Filter for finished runs. `since` and `until` apply to the end time."""
-
-    status: list[RunStatus] | RunStatus | None = Field(
-        default=None, description="Defaults to `failed` and `timed_out`."
-    )
-    error_code: str | None = Field(default=None, description="Only include this error code.")
-    recovery_state: RecoveryState | None = Field(default=None, description="Only include this recovery state.")
-    workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
-    agent: str | None = Field(default=None, description="Name of the agent profile.")
-    session: str | None = Field(default=None, description="Only include this session.")
-    parent: str | None = Field(default=None, description="Only include children of this run.")
-    run_class: RunClass | None = Field(default=None, description="Only include this scheduling class.")
-    pool: str | None = Field(default=None, description="Only include this pool.")
-    worker: str | None = Field(default=None, description="Name or ID of the worker of the last attempt.")
-    actor: str | None = Field(default=None, description="An actor, such as `person:EMAIL`, `key:ID` or `me`.")
-    label: list[str] = Field(default=[], max_length=20, description="Session labels, as `KEY=VALUE` or `KEY`.")
-    q: str | None = Field(default=None, max_length=200, description="Text in a prompt, title, session key or ID.")
-    created_after: AwareDatetime | None = Field(default=None, description="Only include runs created after this time.")
-    since: AwareDatetime | None = Field(default=None, description="Earliest end time.")
-    until: AwareDatetime | None = Field(default=None, description="Latest end time.")
 
 
 class RequeueBody(Body):
@@ -140,33 +115,33 @@ def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Respo
         by=caller.actor,
         reason=_validate_reason(state, body.reason),
     )
+    if body.filter is not None and body.filter.status == []:
+        raise InvalidRequest("a filter cannot requeue no status", code="run_requeue_invalid_status")
+    selection = None if body.filter is None else body.filter.select(state, caller)
     result = (
         service.by_ids(state.expand_run_ids(caller, body.run_ids or []), dry_run=body.dry_run)
-        if body.filter is None
-        else service.by_filter(_build_filter(state, caller, body.filter), dry_run=body.dry_run)
+        if selection is None
+        else service.by_filter(selection, dry_run=body.dry_run)
     )
+    response = _report_requeue(state, result, dry_run=body.dry_run)
+    if selection is not None and not (isinstance(result, RequeueCount) and result.total):
+        warn_of_unknown_names(response, state, selection)
+    return response
+
+
+def _report_requeue(state: ApiState, result: Job | RequeueCount | list[RequeueResult], *, dry_run: bool) -> Response:
+    sessions = state.context.store.sessions
     if isinstance(result, Job):
         return _job_response(job_document(result))
     if isinstance(result, list):
         total = sum(each.outcome is RequeueOutcome.REQUEUED for each in result)
         items = [requeued_document(each) for each in result]
-        if body.dry_run and len(result) == 1 and (run := result[0].run) is not None:
-            items[0]["files"] = describe_current_files(run, context.store.sessions.get_session(run.session_id, None))
-        return json_response({"dry_run": body.dry_run, "total": total, "items": items, "job": None})
+        if dry_run and len(result) == 1 and (run := result[0].run) is not None:
+            items[0]["files"] = describe_current_files(run, sessions.get_session(run.session_id, None))
+        return json_response({"dry_run": dry_run, "total": total, "items": items, "job": None})
     sample = [run_document(run, excerpt=True) for run in result.sample]
     preview = {"total": result.total, "sample": sample, "causes": [asdict(each) for each in result.causes]}
     return json_response({"dry_run": True, "items": [], **preview, "job": None})
-
-
-def _build_filter(state: ApiState, caller: Principal, selection: RequeueFilterBody) -> RequeueFilter:
-    fields = selection.model_dump(exclude_none=True)
-    workspace_id = caller.workspace_id
-    if selection.workspace is not None:
-        workspace_id = workspaces.resolve(state.context.store.access, selection.workspace, caller.workspace_id)
-    for name, kind in (("session", IdKind.SESSION), ("parent", IdKind.RUN)):
-        if name in fields:
-            fields[name] = state.expand_id(caller, kind, fields[name])
-    return requeue.build_filter(fields, workspace_id, caller=caller.actor)
 
 
 def _job_response(job: documents.Job) -> Response:

@@ -10,10 +10,10 @@ from pydantic import AwareDatetime, BeforeValidator, Field
 from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response, StreamingResponse
 
-from oah.api.auth import KEY_CHECK_SECONDS, Caller, needs_scope, needs_scope_or_parent
+from oah.api.auth import KEY_CHECK_SECONDS, Caller, needs_scope, needs_scope_or_parent, require_scope
 from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_visible_run, resolve_run_workspace
-from oah.api.middleware.warnings import warn_if_unknown
+from oah.api.dependencies.run_selection import RequeueFilterBody, select_runs, warn_of_unknown_names
 from oah.api.openapi.responses import returns, returns_media, returns_page
 from oah.api.schemas.options import parse_structured_output
 from oah.api.schemas.requests import (
@@ -40,14 +40,12 @@ from oah.api.state import ApiState, ApiStateDep, get_state_and_caller
 from oah.core import documents
 from oah.core.dialogue.screens.reply import TRUNCATION_NOTICE
 from oah.core.model.access.workspace import Scope
-from oah.core.model.ids import RunId, SessionId
+from oah.core.model.ids import RunId
 from oah.core.model.runs.run import RecoveryState, Run, RunClass, RunStatus
 from oah.core.policy.access import admission
 from oah.core.policy.runs.children import resolve_parent
-from oah.errors import NotFound
-from oah.ports.store.protocol import CancelReply, RunFilter
-from oah.ports.store.sessions.short_ids import IdKind
-from oah.services.access import workspaces
+from oah.errors import InvalidRequest, NotFound
+from oah.ports.store.protocol import CancelReply
 from oah.services.monitoring import wait_reasons as explain
 from oah.services.runs import cancel
 
@@ -81,26 +79,18 @@ def list_runs(
 ) -> Response:
     """List runs, newest first. A run key lists only that run's children."""
     store = state.context.store
-    workspace_id = (
-        caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
+    if caller.fence is not None:
+        parent = resolve_parent(parent, caller.fence.run_id)
+    given = {"workspace": workspace, "session": session, "parent": parent, "status": status, "error_code": error_code}
+    given |= {"recovery_state": recovery_state, "run_class": run_class}
+    selection = replace(
+        select_runs(state, caller, given),
+        created_after=created_after,
+        matching=replace(matching, pool=pool, worker=worker),
     )
     if caller.fence is not None:
-        workspace_id, parent = None, resolve_parent(parent, caller.fence.run_id)
-    found = store.runs.list_runs(
-        RunFilter(
-            workspace_id=workspace_id,
-            parent_run_id=None if parent is None else RunId(state.expand_id(caller, IdKind.RUN, parent)),
-            session_id=None if session is None else SessionId(state.expand_id(caller, IdKind.SESSION, session)),
-            status=tuple(status or ()),
-            error_code=error_code,
-            recovery_state=recovery_state,
-            run_class=run_class,
-            created_after=created_after,
-            matching=replace(matching, pool=pool, worker=worker),
-            cursor=cursor,
-            limit=limit,
-        )
-    )
+        selection = replace(selection, workspace_id=None)
+    found = store.runs.list_runs(selection.page(cursor=cursor, limit=limit))
     reasons = explain.get_wait_reasons(store.wait_reasons, store.steps, state.read_dispatch_state, found.items)
     agents = store.sessions.get_session_agents({run.session_id for run in found.items})
     items = (
@@ -108,8 +98,10 @@ def list_runs(
         for run in found.items
     )
     response = page_response(items, found.next_cursor)
-    if matching.agent is not None and not found.items:
-        warn_if_unknown(response, "agent", matching.agent, state.known_agents(matching.agent))
+    if not found.items:  # A run key's selection has no workspace, so its warnings could reveal the others' names.
+        warn_of_unknown_names(
+            response, state, replace(selection, workspace_id=selection.workspace_id or caller.workspace_id)
+        )
     return response
 
 
@@ -245,9 +237,12 @@ def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelB
 
 
 class BulkCancelBody(CancelBody):
-    """Runs to cancel together."""
+    """Runs to cancel together, by ID or by filter."""
 
-    run_ids: list[str] = Field(max_length=10_000, description="IDs of the runs.")
+    run_ids: list[str] | None = Field(default=None, max_length=cancel.MAX_RUNS, description="IDs of the runs.")
+    filter: RequeueFilterBody | None = Field(
+        default=None, description="Selection to use instead of IDs. It needs the `read` scope too."
+    )
 
 
 @router.post("/runs/cancel", **returns_page(documents.Cancellation), **needs_scope(Scope.RUN))
@@ -257,8 +252,16 @@ def cancel_runs(body: BulkCancelBody, state: ApiStateDep, caller: Caller) -> Res
     The response lists the runs that were found. Up to 100 IDs may be abbreviated.
     """
     context = state.context
-    given = [admission.validate_text(each, field_name="run_ids", limit=255) for each in body.run_ids]
-    run_ids = state.expand_run_ids(caller, given) if caller.has_scope(Scope.READ) else list(map(RunId, given))
+    if (body.run_ids is None) == (body.filter is None):
+        raise InvalidRequest("exactly one of 'run_ids' and 'filter' is required")
+    selection = None
+    if body.filter is None:
+        given = [admission.validate_text(each, field_name="run_ids", limit=255) for each in body.run_ids or ()]
+        run_ids = state.expand_run_ids(caller, given) if caller.has_scope(Scope.READ) else list(map(RunId, given))
+    else:
+        require_scope(caller, Scope.READ)
+        selection = body.filter.select(state, caller)
+        run_ids = cancel.list_cancellable(context.store.runs, selection)
     found = cancel.cancel_many(
         context.store,
         context.broker,
@@ -268,7 +271,12 @@ def cancel_runs(body: BulkCancelBody, state: ApiStateDep, caller: Caller) -> Res
         by=caller.actor,
         kill_after=body.kill_after,
     )
-    return page_response(_report_cancellation(state, found[each]) for each in dict.fromkeys(run_ids) if each in found)
+    response = page_response(
+        _report_cancellation(state, found[each]) for each in dict.fromkeys(run_ids) if each in found
+    )
+    if selection is not None and not run_ids:
+        warn_of_unknown_names(response, state, selection)
+    return response
 
 
 def _report_cancellation(state: ApiState, reply: CancelReply) -> documents.Cancellation:

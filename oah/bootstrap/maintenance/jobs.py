@@ -25,8 +25,8 @@ from oah.controller.config import ControllerConfig
 from oah.errors import OahError
 from oah.ports.broker.protocol import BrokerOptions
 from oah.ports.store.maintenance.jobs import Job, JobQueue, NullJobQueue, TaskHandlers
-from oah.ports.store.maintenance.requeue import RequeueFilter
 from oah.ports.store.protocol import Store
+from oah.ports.store.types import RunSelection
 from oah.runtime.child import ChildProcess
 from oah.runtime.component import Component
 from oah.runtime.duties import GAUGES, Duty, DutyThread
@@ -191,7 +191,7 @@ def _create_rq_queue(settings: Settings) -> RqJobQueue:
 
 
 def run_requeue_directly(
-    store: Store, where: RequeueFilter, *, by: str, reason: str | None, seen: Callable[[Job], None]
+    store: Store, where: RunSelection, *, by: str, reason: str | None, seen: Callable[[Job], None]
 ) -> Job:
     """Create and run a requeue job in this process, for `--direct`.
 

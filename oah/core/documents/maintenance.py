@@ -69,6 +69,7 @@ class RequeueCause(TypedDict):
     pool: Annotated[str, "Name of the pool."]
     agent: Annotated[str, "Name of the agent profile."]
     runs: Annotated[int, "Number of runs."]
+    closed: NotRequired[Annotated[int, "How many of them cannot be requeued, because their sessions are closed."]]
 
 
 class RequeueResult(TypedDict):

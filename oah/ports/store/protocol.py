@@ -466,6 +466,9 @@ class RunStore(Protocol):
     """Read, cancel and annotate runs."""
 
     def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run: ...
+    def has_used(self, workspace_id: WorkspaceId | None, *, pool: str | None = None, worker: str | None = None) -> bool:
+        """Return whether a stored session has this pool, or else whether a stored attempt had this worker."""
+
     def list_runs(self, where: RunFilter) -> Page[Run]:
         """List runs, newest first, without results and with inputs cut to `INPUT_EXCERPT_CHARS` + 1 characters."""
         ...

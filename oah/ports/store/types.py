@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from datetime import datetime, timedelta
 from enum import Enum, StrEnum, auto
 from typing import Any, Generic, TypeVar
@@ -344,8 +344,8 @@ class SessionOverview:
 
 
 @dataclass(frozen=True, slots=True)
-class RunFilter:
-    """Filter for runs. A `workspace_id` of None matches all workspaces."""
+class RunSelection:
+    """The runs to list, cancel or requeue. A `workspace_id` of None matches all workspaces."""
 
     workspace_id: WorkspaceId | None = None
     session_id: SessionId | None = None
@@ -356,6 +356,17 @@ class RunFilter:
     run_class: RunClass | None = None
     created_after: datetime | None = None
     matching: ListFilter | None = None
+
+    def page(self, *, cursor: str | None, limit: int) -> RunFilter:
+        """Return the request for one page of the selection."""
+        values = {each.name: getattr(self, each.name) for each in fields(RunSelection)}
+        return RunFilter(**values, cursor=cursor, limit=limit)
+
+
+@dataclass(frozen=True, slots=True)
+class RunFilter(RunSelection):
+    """One page of a selection of runs."""
+
     cursor: str | None = None
     limit: int = 100
 

@@ -6,24 +6,22 @@ it in chunks. The relay retries failed Redis enqueues.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
-from datetime import datetime
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.access.actor import CALLER
-from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
-from oah.core.model.runs.run import RecoveryState, RunStatus
-from oah.core.policy.access.admission import parse_label_filter
-from oah.core.policy.access.sign_in import normalize_actor
+from oah.core.model.ids import EpochId, RunId, WorkspaceId
+from oah.core.model.runs.run import RunStatus
 from oah.errors import InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Ids
 from oah.ports.store.maintenance.jobs import Job, JobFence, JobQueue
-from oah.ports.store.maintenance.requeue import RequeueCount, RequeueFilter, RequeueResult
+from oah.ports.store.maintenance.requeue import RequeueCount, RequeueResult
 from oah.ports.store.protocol import AcceptedRun, Store
+from oah.ports.store.types import RunSelection
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.maintenance.jobs import ask
+from oah.services.runs.selection import deserialize_selection, serialize_selection
 from oah.services.runs.submit import enqueue_accepted
 
 KIND = "requeue"
@@ -32,9 +30,17 @@ REQUEUE_BATCH_SIZE = 100
 """Maximum runs requeued inline, and per transaction."""
 MAX_REQUEUE_IDS = 10_000
 """Maximum run IDs per request. Filters have no limit."""
-_TIMES = ("created_after", "since", "until")
-_LATER_FILTERS = ("parent_run_id", "run_class", "pool", "worker", "actor", "search", "labels")
-"""Releases before 0.8.0 would ignore these and requeue too much, so a job stores them where those releases fail."""
+DEFAULT_STATUSES = (RunStatus.FAILED, RunStatus.TIMED_OUT)
+_FIRST_FIELDS = frozenset(
+    {"workspace_id", "session_id", "agent", "status", "error_code", "recovery_state", "created_after", "since", "until"}
+)
+_FIELDS_OF_ARGUMENT = {
+    "filter": _FIRST_FIELDS,
+    "selection": _FIRST_FIELDS | {"parent_run_id", "run_class", "pool", "worker", "actor", "search", "labels"},
+}
+"""The fields that releases before 0.8.0, and 0.8.0, read from these arguments of a job. They ignore any other."""
+_NEW_ARGUMENT = "runs"
+"""Takes a selection with any other field. Those releases then fail the job instead of requeueing too much."""
 
 
 def requeue(
@@ -86,11 +92,11 @@ class BulkRequeue:
         )
         return results
 
-    def by_filter(self, where: RequeueFilter, *, dry_run: bool) -> Job | RequeueCount:
+    def by_filter(self, where: RunSelection, *, dry_run: bool) -> Job | RequeueCount:
         """Start a job for the matching runs, or count them in a dry run. Raises `InvalidRequest`."""
         return self.store.requeues.count_requeue(validate_filter(where)) if dry_run else self._start_job(where=where)
 
-    def _start_job(self, *, run_ids: Sequence[RunId] = (), where: RequeueFilter | None = None) -> Job:
+    def _start_job(self, *, run_ids: Sequence[RunId] = (), where: RunSelection | None = None) -> Job:
         return create_requeue_job(
             self.store,
             self.jobs,
@@ -111,7 +117,7 @@ def create_requeue_job(
     workspace_id: WorkspaceId | None,
     by: str,
     run_ids: Sequence[RunId] = (),
-    where: RequeueFilter | None = None,
+    where: RunSelection | None = None,
     reason: str | None = None,
 ) -> Job:
     """Create a job that requeues runs by ID or filter.
@@ -124,80 +130,26 @@ def create_requeue_job(
     if where is None:
         arguments["run_ids"] = list(run_ids)
     else:
-        stored = serialize_filter(validate_filter(where))
-        arguments["selection" if stored.keys() & _LATER_FILTERS else "filter"] = stored
+        stored = serialize_selection(validate_filter(where))
+        readable = (name for name, known in _FIELDS_OF_ARGUMENT.items() if stored.keys() <= known)
+        arguments[next(readable, _NEW_ARGUMENT)] = dict.fromkeys(sorted(_FIRST_FIELDS)) | stored
     return ask(store, queue, ids, KIND, workspace_id=workspace_id, arguments=arguments, by=by)
 
 
-def build_filter(fields: Mapping[str, Any], workspace_id: WorkspaceId | None, *, caller: str) -> RequeueFilter:
-    """Convert a request's filter, whose IDs are complete. Raises `InvalidRequest`."""
-    if empty := [name for name in ("q", "actor", "pool", "worker") if not fields.get(name, name).strip()]:
-        raise InvalidRequest(f"the filter {empty[0]} is empty")
-    actor = fields.get("actor")
-    status = fields.get("status", RequeueFilter().status)
-    return RequeueFilter(
-        workspace_id=workspace_id,
-        session_id=fields.get("session"),
-        parent_run_id=fields.get("parent"),
-        status=tuple(map(RunStatus, [status] if isinstance(status, str) else status)),
-        recovery_state=RecoveryState(fields["recovery_state"]) if "recovery_state" in fields else None,
-        labels=tuple(map(parse_label_filter, fields.get("label", ()))),
-        actor=caller if actor == CALLER else actor and normalize_actor(actor),
-        search=fields.get("q", "").strip() or None,
-        **{name: fields.get(name) for name in ("agent", "error_code", "run_class", "pool", "worker", *_TIMES)},
-    )
-
-
-def validate_filter(where: RequeueFilter) -> RequeueFilter:
-    """Raise `InvalidRequest` unless the filter selects only failed, timed-out or cancelled runs."""
-    if where == RequeueFilter(workspace_id=where.workspace_id):
+def validate_filter(where: RunSelection) -> RunSelection:
+    """Add the default statuses. Raises `InvalidRequest` unless all runs are failed, timed out or cancelled."""
+    where = replace(where, status=where.status or DEFAULT_STATUSES)
+    if where.status == DEFAULT_STATUSES and serialize_selection(where).keys() <= {"workspace_id", "status"}:
         raise InvalidRequest("the filter is empty", hint="specify at least a status: failed, timed_out or cancelled")
     invalid = [status for status in where.status if not status.terminal or status is RunStatus.COMPLETED]
-    if invalid or not where.status:
-        names = ", ".join(invalid) or "no status"
+    if invalid:
+        names = ", ".join(invalid)
         raise InvalidRequest(
             f"a filter cannot requeue {names}",
             code="run_requeue_invalid_status",
             hint="completed runs can only be requeued by id",
         )
     return where
-
-
-def serialize_filter(where: RequeueFilter) -> dict[str, Any]:
-    """Serialize a filter for a job's arguments."""
-    timestamps = {name: getattr(where, name) for name in _TIMES}
-    return {
-        "workspace_id": where.workspace_id,
-        "session_id": where.session_id,
-        "agent": where.agent,
-        "status": [status.value for status in where.status],
-        "error_code": where.error_code,
-        "recovery_state": where.recovery_state and where.recovery_state.value,
-        **{name: timestamp and timestamp.isoformat() for name, timestamp in timestamps.items()},
-        **{name: value for name in _LATER_FILTERS if (value := getattr(where, name))},
-    }
-
-
-def parse_filter(kept: Mapping[str, Any]) -> RequeueFilter:
-    """Parse a filter from a job's arguments."""
-
-    def timestamp(name: str) -> datetime | None:
-        return datetime.fromisoformat(kept[name]) if kept.get(name) else None
-
-    workspace_id, session_id, state = kept.get("workspace_id"), kept.get("session_id"), kept.get("recovery_state")
-    return RequeueFilter(
-        workspace_id=None if workspace_id is None else WorkspaceId(workspace_id),
-        session_id=None if session_id is None else SessionId(session_id),
-        agent=kept.get("agent"),
-        status=tuple(RunStatus(status) for status in kept["status"]),
-        error_code=kept.get("error_code"),
-        recovery_state=None if state is None else RecoveryState(state),
-        created_after=timestamp("created_after"),
-        since=timestamp("since"),
-        until=timestamp("until"),
-        **{name: kept.get(name) for name in _LATER_FILTERS if name != "labels"},
-        labels=tuple((key, value) for key, value in kept.get("labels", ())),
-    )
 
 
 LISTED = "listed"
@@ -230,8 +182,8 @@ class RequeueJobHandler:
         return False
 
     def _store_selection(self, job: Job, fence: JobFence) -> None:
-        if (stored := job.arguments.get("filter") or job.arguments.get("selection")) is not None:
-            self.store.requeues.stage_requeue_by_filter(fence, parse_filter(stored), last=LISTED)
+        if stored := next(filter(None, map(job.arguments.get, (*_FIELDS_OF_ARGUMENT, _NEW_ARGUMENT))), None):
+            self.store.requeues.stage_requeue_by_filter(fence, deserialize_selection(stored), last=LISTED)
             return
         run_ids = [RunId(run_id) for run_id in job.arguments["run_ids"]]
         self.store.requeues.stage_requeue_by_ids(fence, run_ids, job.workspace_id, last=LISTED)

@@ -13,15 +13,22 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from oah.core.model.ids import EpochId, RunId, WorkspaceId
-from oah.errors import LeaseError, NotFound, Unavailable
+from oah.core.model.runs.run import RunStatus
+from oah.errors import InvalidRequest, LeaseError, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.fleet.commands import CommandKind, CommandStore
-from oah.ports.store.protocol import CancelReply, CancelResult, Store
+from oah.ports.store.protocol import CancelReply, CancelResult, RunStore, Store
+from oah.ports.store.types import RunSelection
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
+from oah.services.runs.selection import serialize_selection
+
+MAX_RUNS = 10_000
+"""The most runs that one request cancels, without their children."""
+_PAGE_SIZE = 500
 
 PAGE_SIZE = 500
 
@@ -45,6 +52,25 @@ def cancel(
     if run_id not in replies:
         raise NotFound(f"run {run_id} not found")
     return replies[run_id]
+
+
+def list_cancellable(runs: RunStore, selection: RunSelection) -> list[RunId]:
+    """Return the selected runs that have not finished, newest first. Raises `InvalidRequest`."""
+    if serialize_selection(selection).keys() <= {"workspace_id"}:
+        raise InvalidRequest("the filter is empty", hint="specify at least a status: queued, running or waiting_tool")
+    statuses = tuple(each for each in selection.status or RunStatus if not each.terminal)
+    if not statuses:
+        raise InvalidRequest("a finished run cannot be cancelled", hint="select queued, running or waiting_tool")
+    found: list[RunId] = []
+    cursor = None
+    while len(found) <= MAX_RUNS:
+        page = runs.list_runs(replace(selection, status=statuses).page(cursor=cursor, limit=_PAGE_SIZE))
+        found += (run.id for run in page.items)
+        cursor = page.next_cursor
+        if cursor is None and len(found) <= MAX_RUNS:
+            return found
+    hint = "narrow it, or use oah run cancel, which cancels in batches"
+    raise InvalidRequest(f"the filter selects more than {MAX_RUNS} runs", code="too_many_ids", hint=hint)
 
 
 def cancel_many(

@@ -11,13 +11,18 @@ from click.testing import CliRunner, Result
 from oah.adapters.inprocess.jobs import InlineJobQueue
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
+from oah.api.dependencies.run_selection import RequeueFilterBody
 from oah.cli.main import oah
+from oah.client import ApiWarning
+from oah.client.arguments import RunFilters
 from oah.core.model.runs.run import RecoveryState
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import RecoveryAction, RecoveryWrite
+from oah.ports.store.types import ListFilter
 from oah.runtime.loop import Loop
 from oah.services.maintenance import requeue
 from oah.services.maintenance.jobs import TASK, ReenqueueStalled, RunJob
+from oah.services.runs.selection import deserialize_selection
 from tests.support.harnesses.api import Deployment, deploy
 from tests.support.samples.quarantine import quarantine
 from tests.support.servers.servers_redis import FakeServer
@@ -165,7 +170,7 @@ def test_large_requeue_by_id_creates_job(system: Deployment) -> None:
         {"filter": {"status": "queued"}},
         {"filter": {"status": []}},
         {"filter": {"statuses": "failed"}},
-        {"filter": {"since": "yesterday"}},
+        {"filter": {"since": "01/02/2026"}},
         {"run_ids": [f"r{number}" for number in range(10_001)]},
         {"run_ids": ["a\0b"]},
     ],
@@ -302,7 +307,10 @@ def test_list_and_requeue_select_the_same_runs(system):
         ({"q": "for GPU", "actor": "me"}, ["gpu"]),
         ({"worker": worker}, runs),
         ({"worker": name, "pool": "gpu"}, ["gpu"]),
-        ({"worker": name + "0"}, []),
+        ({"label": "batch=default", "since": "2h"}, ["default"]),
+        ({"label": {"batch": "gpu"}, "until": datetime.now(UTC) + LONG}, ["gpu"]),
+        ({"until": timedelta(hours=2)}, []),
+        ({"cwd": "/srv"}, []),
         ({"run_class": "background"}, []),
         ({"parent": runs["gpu"]}, []),
     ):
@@ -314,3 +322,55 @@ def test_list_and_requeue_select_the_same_runs(system):
     job = client.requeue_many(filter={"worker": name, "label": ["batch=gpu"]})["job"]
     assert client.wait_job(job["id"], timeout=60)["outcomes"] == {"requeued": 1}
     assert [run["id"] for run in client.runs(status="queued")] == [runs["gpu"]]
+
+
+def test_each_filter_of_the_list_is_also_one_of_a_cancel_and_a_requeue(api):
+    with api.http() as http:
+        parameters = http.get("/openapi.json").json()["paths"]["/v1/runs"]["get"]["parameters"]
+    of_list = {each["name"].replace("class", "run_class") for each in parameters if each["in"] == "query"}
+    assert of_list - {"cursor", "limit"} == set(RequeueFilterBody.model_fields) == set(RunFilters.__annotations__)
+
+
+@pytest.mark.parametrize(
+    ("selection", "argument"),
+    [({"agent": "shell"}, "filter"), ({"pool": "default"}, "selection"), ({"cwd": "/a"}, "runs")],
+)
+def test_job_stores_a_selection_where_no_release_ignores_a_part_of_it(api, selection, argument):
+    job = api.client().requeue_many(filter=selection)["job"]
+    stored = api.store.jobs.get_job(job["id"], None).arguments[argument]
+    assert deserialize_selection(stored).matching == ListFilter(**selection)
+
+
+def test_cancel_takes_the_selection_of_the_list(api):
+    client = api.client()
+    runs = [client.submit(client.create_session("shell", labels={"team": team}), "work")["id"] for team in "aab"]
+    assert {each["id"] for each in client.cancel_many(filter={"label": {"team": "a"}, "since": "1h"})} == set(runs[:2])
+    assert [run["id"] for run in client.runs(status="queued")] == runs[2:]
+    for selection in ({}, {"agent": ""}, {"status": "failed"}):
+        with pytest.raises(InvalidRequest):
+            client.cancel_many(filter=selection)
+
+
+@pytest.mark.parametrize("kind", ["pool", "worker"])
+def test_only_a_pool_or_worker_that_never_existed_gives_a_warning(api, kind):
+    client = api.client()
+    session = client.create_session("shell", pool="gpu")["id"]
+    run = client.submit(session, "work")["id"]
+    api.work(session, error="it_broke")
+    former = {"pool": "gpu", "worker": client.run(run)["last_worker_id"]}[kind]
+    for select in (
+        lambda selection: client.runs(**selection),
+        lambda selection: client.cancel_many(filter=selection),
+        lambda selection: client.requeue_many(filter=selection, dry_run=True),
+    ):
+        with pytest.warns(ApiWarning) as caught:
+            [select({kind: name, "error_code": "unused"}) for name in (former, "typo")]
+        assert [str(each.message) for each in caught] == [f"unknown {kind} 'typo'"]
+
+
+def test_requeue_reports_the_runs_of_closed_sessions(system, call):
+    [run] = create_failed_runs(system, 1)
+    system.client().close_session(system.client().run(run)["session_id"])
+    assert "0 would be requeued" in call("requeue", "--status", "failed", "--dry-run").stdout
+    done = call("requeue", "--status", "failed", "--yes")
+    assert (done.exit_code, "1 of the 1 runs cannot be requeued" in done.stderr) == (1, True)

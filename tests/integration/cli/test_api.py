@@ -351,5 +351,5 @@ def test_filter_without_a_match_warns_only_about_an_unknown_name(command: str, o
     known = call(*words, worker[field])
     mistyped = call(*words, "defualt")
     assert "warning" not in known.stderr
-    assert f"warning: no run matches; check {option} 'defualt'" in mistyped.stderr
+    assert f"warning: unknown {option[2:]} 'defualt'" in mistyped.stderr
     assert (mistyped.exit_code, mistyped.stdout) == (0, known.stdout)

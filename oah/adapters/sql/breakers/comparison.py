@@ -5,7 +5,7 @@ from __future__ import annotations
 from sqlalchemy import ColumnElement, Connection, exists, func, or_, select, text
 
 from oah.adapters.sql.breakers.rows import IS_OPEN, read_breakers
-from oah.adapters.sql.runs.list_filters import LAST_WORKER
+from oah.adapters.sql.schema.expressions import LAST_WORKER
 from oah.adapters.sql.schema.fleet import breakers
 from oah.adapters.sql.schema.runs import (
     ELIGIBLE,

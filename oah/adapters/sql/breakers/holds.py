@@ -21,7 +21,6 @@ from oah.adapters.sql.columns import now, to_us
 from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.transaction import Transaction, pick_columns
-from oah.adapters.sql.runs.transitions import clear_backoff
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers
 from oah.adapters.sql.schema.runs import ACTIVE, ELIGIBLE, QUEUED, runs, sessions
 from oah.core.model.dispatch.breaker import Breaker, CircuitKind
@@ -106,7 +105,9 @@ def lift_locked_holds(transaction: Transaction) -> None:
     ids = list(transaction.sessions)
     for session_id, backoff in read_backoffs(transaction, ids).items():
         if isinstance(backoff, BreakerHold):
-            clear_backoff(transaction, session_id)
+            holds = dict(transaction.read_queue_state(session_id).holds)
+            del holds[HoldReason.BACKOFF.value]
+            transaction.hot.set_holds(session_id, holds)
     of_sessions = (breaker_holds.c.session_id.in_(ids), breaker_holds.c.held_until.is_not(None))
     ended_at = case((IS_HELD, now()), else_=breaker_holds.c.held_until)
     connection.execute(update(breaker_holds).where(*of_sessions).values(held_at=ended_at, held_until=None))

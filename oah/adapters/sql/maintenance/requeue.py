@@ -24,7 +24,7 @@ from oah.adapters.sql.dead_letter_writer import mark_redriven
 from oah.adapters.sql.maintenance.jobs import record_job_progress
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
 from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.list_filters import list_conditions
+from oah.adapters.sql.runs.list_filters import select_conditions
 from oah.adapters.sql.runs.runs import EXCERPT_COLUMNS
 from oah.adapters.sql.schema.maintenance import job_items, jobs
 from oah.adapters.sql.schema.runs import run_steps, runs, sessions, workspaces
@@ -36,9 +36,9 @@ from oah.core.model.sessions.session import SessionState
 from oah.core.policy.runs.continuation import CONTINUED_TURN, turn_key
 from oah.errors import Conflict, NotFound
 from oah.ports.store.maintenance.jobs import JobFence
-from oah.ports.store.maintenance.requeue import RequeueCause, RequeueCount, RequeueFilter, RequeueOutcome, RequeueResult
+from oah.ports.store.maintenance.requeue import RequeueCause, RequeueCount, RequeueOutcome, RequeueResult
 from oah.ports.store.protocol import AcceptedRun
-from oah.ports.store.types import ListFilter
+from oah.ports.store.types import ListFilter, RunSelection
 
 
 @dataclass(frozen=True, slots=True)
@@ -268,7 +268,7 @@ class RequeueRepository(Repository):
             results = _requeue_eligible(transaction, unique_ids, workspace_id, RequeueOrigin(by, reason))
         return [results[run_id] for run_id in unique_ids]
 
-    def count_requeue(self, where: RequeueFilter, *, sample: int = 20) -> RequeueCount:
+    def count_requeue(self, where: RunSelection, *, sample: int = 20) -> RequeueCount:
         """Count the matching runs and return a sample in requeue order."""
         with self._database.read() as connection:
             causes = _count_causes(connection, where)
@@ -281,7 +281,7 @@ class RequeueRepository(Repository):
                 sum(each.runs for each in causes), decode_readable(run_from_row, connection.execute(first)), causes
             )
 
-    def stage_requeue_by_filter(self, fence: JobFence, where: RequeueFilter, *, last: str, limit: int = 5_000) -> None:
+    def stage_requeue_by_filter(self, fence: JobFence, where: RunSelection, *, last: str, limit: int = 5_000) -> None:
         """Add the next page of matching runs to the job's items, paginating by session and position."""
         with self._database.write() as connection:
             job = connection.execute(select(jobs).where(jobs.c.id == fence.job_id)).one()
@@ -368,43 +368,27 @@ def _write_items(connection: Connection, job_id: str, before: int, subjects: Seq
         connection.execute(insert(job_items), rows)
 
 
-def _apply_filter(connection: Connection, statement: Select[Any], where: RequeueFilter) -> Select[Any]:
-    statement = statement.select_from(runs).where(
-        runs.c.status.in_([status.value for status in where.status if status.terminal])
-    )
-    for column, value in (
-        (runs.c.workspace_id, where.workspace_id),
-        (runs.c.session_id, where.session_id),
-        (runs.c.parent_run_id, where.parent_run_id),
-        (runs.c["class"], where.run_class),
-        (runs.c.error_code, where.error_code),
-        (runs.c.recovery_state, where.recovery_state),
-    ):
-        if value is not None:
-            statement = statement.where(column == value)
-    if where.created_after is not None:
-        statement = statement.where(runs.c.created_at > where.created_after)
-    if where.since is not None:
-        statement = statement.where(runs.c.ended_at >= where.since)
-    if where.until is not None:
-        statement = statement.where(runs.c.ended_at <= where.until)
-    shared = ListFilter(
-        agent=where.agent,
-        pool=where.pool,
-        worker=where.worker,
-        actor=where.actor,
-        search=where.search,
-        labels=where.labels,
-    )
-    return statement.where(*list_conditions(connection, runs, shared, where.workspace_id, ()))
+def _apply_filter(connection: Connection, statement: Select[Any], where: RunSelection) -> Select[Any]:
+    """Limit a statement to the selection's finished runs. For a requeue, `since` and `until` apply to a run's end."""
+    matching = where.matching or ListFilter()
+    conditions = select_conditions(connection, replace(where, matching=replace(matching, since=None, until=None)))
+    conditions.append(runs.c.status.in_([status.value for status in where.status if status.terminal]))
+    if where.workspace_id is not None:
+        conditions.append(runs.c.workspace_id == where.workspace_id)
+    if matching.since is not None:
+        conditions.append(runs.c.ended_at >= matching.since)
+    if matching.until is not None:
+        conditions.append(runs.c.ended_at <= matching.until)
+    return statement.select_from(runs).where(*conditions)
 
 
-def _count_causes(connection: Connection, where: RequeueFilter) -> list[RequeueCause]:
+def _count_causes(connection: Connection, where: RunSelection) -> list[RequeueCause]:
     cause = func.coalesce(runs.c.error_code, runs.c.status).label("cause")
     found = _apply_filter(connection, select(cause, runs.c.session_id), where).subquery()
     keys = (found.c.cause, workspaces.c.name, sessions.c.pool, sessions.c.agent)
     joined = found.join(sessions, sessions.c.id == found.c.session_id).join(workspaces)
-    query = select(*keys, func.count()).select_from(joined).group_by(*keys).order_by(func.count().desc(), *keys)
+    closed = func.count().filter(sessions.c.state != SessionState.OPEN)
+    query = select(*keys, func.count(), closed).select_from(joined).group_by(*keys).order_by(func.count().desc(), *keys)
     return [RequeueCause(*row) for row in connection.execute(query)]
 
 

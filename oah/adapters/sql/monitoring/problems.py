@@ -12,7 +12,7 @@ from oah.adapters.sql.breakers.rows import IS_OPEN, read_breakers, read_held_run
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.wake_chains import read_wake_chains
-from oah.adapters.sql.runs.list_filters import LAST_WORKER
+from oah.adapters.sql.schema.expressions import LAST_WORKER
 from oah.adapters.sql.schema.fleet import breakers
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters
 from oah.adapters.sql.schema.runs import (

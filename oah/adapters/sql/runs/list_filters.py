@@ -9,19 +9,39 @@ from typing import Any
 from sqlalchemy import Column, ColumnElement, Connection, Select, Table, Text, exists, func, literal, select
 
 from oah.adapters.sql.lookup_indexes import CWD_SUFFIX_LENGTH, read_first_matches
-from oah.adapters.sql.schema.runs import run_attempts, runs, sessions
+from oah.adapters.sql.schema.expressions import LAST_WORKER
+from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import WorkspaceId
-from oah.ports.store.types import ListFilter
+from oah.ports.store.types import ListFilter, RunSelection
 
 RARE_MATCHES = 200
 _ID_PART = re.compile(r"(?:[a-z]*_)?[0-9a-hjkmnp-tv-z]*")
 """An optional prefix and Crockford base 32."""
-LAST_WORKER = (
-    select(run_attempts.c.worker_id)
-    .where(run_attempts.c.run_id == runs.c.id, run_attempts.c.attempt == runs.c.attempt)
-    .correlate(runs)
-    .scalar_subquery()
-)
+
+
+def select_conditions(connection: Connection, where: RunSelection) -> list[ColumnElement[bool]]:
+    """Build the conditions of a selection of runs, except for its workspace and statuses, which choose the index."""
+    equal = (
+        (runs.c.session_id, where.session_id),
+        (runs.c.parent_run_id, where.parent_run_id),
+        (runs.c.error_code, where.error_code),
+        (runs.c.recovery_state, where.recovery_state),
+        (runs.c["class"], where.run_class),
+    )
+    conditions = [column == value for column, value in equal if value is not None]
+    if where.created_after is not None:
+        conditions.append(runs.c.created_at > where.created_after)
+    if where.matching is None:
+        return conditions
+    others = [*conditions, runs.c.status.in_(where.status)] if where.status else conditions
+    return [*conditions, *list_conditions(connection, runs, where.matching, where.workspace_id, others)]
+
+
+def is_worker(worker_id: ColumnElement[str], worker: str) -> ColumnElement[bool]:
+    """Match a worker's name or ID. An ID is the name, a dot and a nonce."""
+    name = func.substr(worker_id, 1, len(worker) + 1)
+    has_name = (name == f"{worker}.") & ~func.substr(worker_id, len(worker) + 2).contains(".")
+    return has_name | worker_id.is_not_distinct_from(worker)
 
 
 def list_conditions(
@@ -34,10 +54,8 @@ def list_conditions(
     conditions = _match_session(connection, table, where)
     if where.actor is not None:
         conditions.append(table.c.actor == where.actor)
-    if where.worker is not None:  # A worker's ID is its name, a dot and a nonce.
-        name = func.substr(LAST_WORKER, 1, len(where.worker) + 1)
-        has_name = (name == f"{where.worker}.") & ~func.substr(LAST_WORKER, len(where.worker) + 2).contains(".")
-        conditions.append(has_name | LAST_WORKER.is_not_distinct_from(where.worker))
+    if where.worker is not None:
+        conditions.append(is_worker(LAST_WORKER, where.worker))
     if where.since is not None:
         conditions.append(table.c.created_at >= where.since)
     if where.until is not None:

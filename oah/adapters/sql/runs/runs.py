@@ -26,10 +26,10 @@ from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import HotTransaction, Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.list_filters import list_conditions
+from oah.adapters.sql.runs.list_filters import is_worker, select_conditions
 from oah.adapters.sql.runs.listing import PageCandidates, select_queued_count
 from oah.adapters.sql.runs.resume_state import read_continuations
-from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners
+from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners, sessions
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import (
     Attempt,
@@ -54,20 +54,8 @@ class RunRepository(Repository):
 
     def list_runs(self, where: RunFilter) -> Page[Run]:
         """List matching runs, newest first."""
-        equal = (
-            (runs.c.session_id, where.session_id),
-            (runs.c.parent_run_id, where.parent_run_id),
-            (runs.c.error_code, where.error_code),
-            (runs.c.recovery_state, where.recovery_state),
-            (runs.c["class"], where.run_class),
-        )
-        conditions = [column == value for column, value in equal if value is not None]
-        if where.created_after is not None:
-            conditions.append(runs.c.created_at > where.created_after)
         with self._database.read() as connection:
-            if where.matching is not None:
-                others = [*conditions, runs.c.status.in_(where.status)] if where.status else conditions
-                conditions += list_conditions(connection, runs, where.matching, where.workspace_id, others)
+            conditions = select_conditions(connection, where)
             if where.session_id is None and where.parent_run_id is None:
                 queued = 0
                 if RunStatus.QUEUED in where.status:
@@ -91,6 +79,18 @@ class RunRepository(Repository):
                 cursor=where.cursor,
                 limit=where.limit,
             )
+
+    def has_used(self, workspace_id: WorkspaceId | None, *, pool: str | None = None, worker: str | None = None) -> bool:
+        """Return whether a stored session has this pool, or else whether a stored attempt had this worker."""
+        if worker is None:
+            used = select(sessions.c.workspace_id).where(sessions.c.pool == pool)
+        else:
+            used = select(runs.c.workspace_id).where(run_attempts.c.run_id == runs.c.id)
+            used = used.where(is_worker(run_attempts.c.worker_id, worker))
+        if workspace_id is not None:
+            used = used.where(used.selected_columns[0] == workspace_id)
+        with self._database.read() as connection:
+            return bool(connection.scalar(select(used.exists())))
 
     def list_session_queue(self, session_id: SessionId, *, limit: int) -> list[Run]:
         """Return the session's active run, then its queued runs by position, with deferred runs last."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, cast
 
 import click
@@ -12,15 +13,16 @@ from oah.cli.commands.failures.jobs import follow_job, job_progress_bar, report_
 from oah.cli.confirmation import confirm
 from oah.cli.connection import Connection, get_cli_actor, pass_connection
 from oah.cli.direct import direct_option, direct_store
-from oah.cli.errors import Exit, get_error_code, print_error, print_start_files
+from oah.cli.errors import Exit, get_error_code, print_error, print_start_files, print_warning
 from oah.cli.needs import Need, needs
 from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
-from oah.cli.run_filters import run_filter_options, warn_about_unmatched_names
+from oah.cli.run_filters import run_filter_options
 
 if TYPE_CHECKING:
     from oah.core import documents
     from oah.ports.store.maintenance.jobs import Job
     from oah.ports.store.protocol import Store
+    from oah.ports.store.types import RunSelection
     from oah.settings import Settings
 
 _REQUEUEABLE_STATUSES = ("failed", "timed_out", "cancelled")
@@ -87,8 +89,7 @@ def requeue(
             _requeue_by_id(backend, run_ids, dry_run=dry_run, reason=reason, start=start, wait=wait, as_json=as_json)
         )
     found = backend.preview(filters)
-    if found["total"] == 0:
-        warn_about_unmatched_names(filters, None if direct else connection.client)
+    closed = _warn_of_closed_sessions(found)
     if dry_run or found["total"] == 0:
         if as_json:
             emit_json(found)
@@ -100,7 +101,22 @@ def requeue(
     if not (yes or _confirm(found)):
         print_error("nothing was requeued")
         ctx.exit(Exit.FAILED)
-    ctx.exit(backend.requeue_matching(filters, reason=reason, wait=wait, as_json=as_json))
+    status = backend.requeue_matching(filters, reason=reason, wait=wait, as_json=as_json)
+    ctx.exit(Exit.FAILED if closed else status)
+
+
+def _count_closed(found: documents.RequeueResult) -> int:
+    return sum(each.get("closed", 0) for each in found.get("causes", ()))
+
+
+def _warn_of_closed_sessions(found: documents.RequeueResult) -> int:
+    """Warn about the matching runs that a requeue would skip, and return their number."""
+    if closed := _count_closed(found):
+        print_warning(
+            f"{closed} of the {found['total']} runs cannot be requeued, because their sessions are closed. "
+            "Reopen those with oah session reopen SESSION; --dry-run lists the runs"
+        )
+    return closed
 
 
 def _validate_selection(
@@ -163,7 +179,7 @@ def _print_preview(found: documents.RequeueResult) -> None:
         for cause in causes:
             where = f"workspace {cause['workspace']}, lane {cause['pool']}/{cause['agent']}"
             click.echo(f"{cause['runs']:>7}  {format_cell(cause['cause'])} ({where})", err=True)
-    click.echo(f"{found['total']} would be requeued" + _format_sample_note(found))
+    click.echo(f"{found['total'] - _count_closed(found)} would be requeued" + _format_sample_note(found))
 
 
 def _confirm(found: documents.RequeueResult) -> bool:
@@ -263,8 +279,13 @@ class _DirectBackend:
 
     def preview(self, selection: dict[str, Any]) -> documents.RequeueResult:
         """Return the number of matching runs and a sample."""
+        from oah.services.runs.selection import find_unknown_names
+
         with direct_store(self._settings) as store:
-            found = store.requeues.count_requeue(_build_store_filter(store, selection))
+            where = _build_store_filter(store, selection)
+            found = store.requeues.count_requeue(where)
+            for kind, name in () if found.total else find_unknown_names(store.runs, where):
+                print_warning(f"no run has had the {kind} {name!r}")
         sample = [to_jsonable(run) for run in found.sample]
         # A preview has no `job`, which the command does not read.
         preview = {"total": found.total, "sample": sample, "causes": [to_jsonable(each) for each in found.causes]}
@@ -286,13 +307,15 @@ class _DirectBackend:
         return report_job_result({**_job_document(ended), "outcomes": dict(outcomes)}, as_json=as_json)
 
 
-def _build_store_filter(store: Store, selection: dict[str, Any]) -> Any:
-    from oah.services.maintenance.requeue import build_filter
+def _build_store_filter(store: Store, selection: dict[str, Any]) -> RunSelection:
+    from oah.services.maintenance.requeue import validate_filter
+    from oah.services.runs.selection import parse_selection, reject_empty_filters
 
-    fields = dict(selection)
-    workspace = fields.pop("workspace", None)
+    reject_empty_filters(selection)
+    given = dict(selection)
+    workspace = given.pop("workspace", None)
     workspace_id = None if workspace is None else store.access.get_workspace(workspace).id
-    return build_filter(fields, workspace_id, caller=get_cli_actor())
+    return validate_filter(parse_selection(given, workspace_id, caller=get_cli_actor(), now=datetime.now(UTC)))
 
 
 def _job_document(job: Job) -> documents.Job:

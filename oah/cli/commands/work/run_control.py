@@ -14,7 +14,7 @@ from oah.cli.connection import Connection, pass_connection
 from oah.cli.errors import Exit, exit_code, print_error
 from oah.cli.needs import Need, needs
 from oah.cli.output import emit_json, field, format_cell, json_option, print_list
-from oah.cli.run_filters import reject_empty_filters, run_filter_options, warn_about_unmatched_names
+from oah.cli.run_filters import reject_empty_filters, run_filter_options
 from oah.core.dialogue.config.versions import is_older
 from oah.errors import Forbidden, InvalidRequest, OahError
 
@@ -90,8 +90,6 @@ def _find_cancellable(client: Client, filters: dict[str, Any]) -> Sequence[docum
         raise InvalidRequest("the API is too old to filter by agent, label or time", hint="upgrade it, or pass run IDs")
     if "actor" in filters and any("actor" not in run for run in runs):
         raise InvalidRequest("the API is too old to filter by actor", hint="upgrade it, or pass run IDs")
-    if not runs:
-        warn_about_unmatched_names(filters, client)
     return runs
 
 

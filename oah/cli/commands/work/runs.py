@@ -45,7 +45,7 @@ from oah.cli.output import (
     print_list,
     write_text,
 )
-from oah.cli.run_filters import run_filter_options, warn_about_unmatched_names
+from oah.cli.run_filters import run_filter_options
 from oah.cli.spec_options import (
     Spec,
     reject_session_options,
@@ -205,8 +205,6 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
     Inside a run, lists only that run's children.
     """
     runs = connection.client.runs(limit=limit + 1, **omit_unset(**options))
-    if not runs:
-        warn_about_unmatched_names(options, connection.client)
     print_list(runs, _COLUMNS, as_json=as_json, limit=limit)
 
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from enum import StrEnum
 from typing import Protocol
 
-from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.runs.run import RecoveryState, Run, RunStatus
+from oah.core.model.ids import RunId, WorkspaceId
+from oah.core.model.runs.run import Run
 from oah.ports.store.maintenance.jobs import JobFence
-from oah.ports.store.types import AcceptedRun
+from oah.ports.store.types import AcceptedRun, RunSelection
 
 
 class RequeueOutcome(StrEnum):
@@ -35,28 +34,6 @@ class RequeueResult:
     run: Run | None = None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RequeueFilter:
-    """Filter for finished runs. `since` and `until` apply to the end time; a `workspace_id` of None matches all."""
-
-    workspace_id: WorkspaceId | None = None
-    session_id: SessionId | None = None
-    agent: str | None = None
-    status: tuple[RunStatus, ...] = (RunStatus.FAILED, RunStatus.TIMED_OUT)
-    error_code: str | None = None
-    recovery_state: RecoveryState | None = None
-    created_after: datetime | None = None
-    since: datetime | None = None
-    until: datetime | None = None
-    parent_run_id: RunId | None = None
-    run_class: str | None = None
-    pool: str | None = None
-    worker: str | None = None
-    actor: str | None = None
-    search: str | None = None
-    labels: tuple[tuple[str, str | None], ...] = ()
-
-
 @dataclass(frozen=True, slots=True)
 class RequeueCause:
     """The matching runs of one workspace and lane that have the same error code, or else the same status."""
@@ -66,6 +43,8 @@ class RequeueCause:
     pool: str
     agent: str
     runs: int
+    closed: int = 0
+    """How many of them cannot be requeued, because their sessions are closed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,8 +86,8 @@ class RequeueStore(Protocol):
         """Requeue runs in one transaction, preserving their order within each session. Results follow input order."""
         ...
 
-    def count_requeue(self, where: RequeueFilter, *, sample: int = 20) -> RequeueCount: ...
-    def stage_requeue_by_filter(self, fence: JobFence, where: RequeueFilter, *, last: str, limit: int = 5_000) -> None:
+    def count_requeue(self, where: RunSelection, *, sample: int = 20) -> RequeueCount: ...
+    def stage_requeue_by_filter(self, fence: JobFence, where: RunSelection, *, last: str, limit: int = 5_000) -> None:
         """Add the next page of matching runs to the job's items, ordered by session ID and queue position.
 
         Only runs that ended before the job was created match. Advances the job's cursor, setting it to `last` after the

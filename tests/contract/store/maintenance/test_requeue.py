@@ -9,8 +9,10 @@ from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import RecoveryState, RunStatus
 from oah.errors import LeaseError
 from oah.ports.store.maintenance.jobs import JobFence
-from oah.ports.store.maintenance.requeue import RequeueFilter, RequeueOutcome
+from oah.ports.store.maintenance.requeue import RequeueOutcome
 from oah.ports.store.protocol import RecoveryAction
+from oah.ports.store.types import ListFilter, RunSelection
+from oah.services.maintenance.requeue import DEFAULT_STATUSES
 from tests.support.harnesses.store_driver import StoreDriver
 
 OTHER = WorkspaceId("other")
@@ -92,7 +94,7 @@ def test_a_job_lists_pages_then_requeues_chunks_each_once(store_driver: StoreDri
     fail(store_driver, "kept", status=RunStatus.CANCELLED)
     fence = begin(store_driver)
     fail(store_driver, "later")
-    where = RequeueFilter(status=(RunStatus.FAILED,))
+    where = RunSelection(status=(RunStatus.FAILED,))
     pages = 0
     while store.jobs.get_job("job_1", None).cursor != END:
         store.requeues.stage_requeue_by_filter(fence, where, last=END, limit=3)
@@ -155,7 +157,8 @@ def test_filters_select_runs(store_driver: StoreDriver) -> None:
     now = datetime.now(UTC)
 
     def found(**where: object) -> list[str]:
-        counted = store.requeues.count_requeue(RequeueFilter(**where))  # type: ignore[arg-type]
+        matching = ListFilter(**{name: where.pop(name) for name in ("agent", "since", "until") if name in where})
+        counted = store.requeues.count_requeue(RunSelection(**{"status": DEFAULT_STATUSES} | where, matching=matching))
         assert counted.total == len(counted.sample)
         return sorted(run.id for run in counted.sample)
 
@@ -169,7 +172,7 @@ def test_filters_select_runs(store_driver: StoreDriver) -> None:
     assert found(since=now + hour) == [] and len(found(since=now - hour)) == 3
     assert found(until=now - hour) == [] and len(found(until=now + hour)) == 3
     assert found(created_after=now + hour) == []
-    assert store.requeues.count_requeue(RequeueFilter(), sample=1).total == 3
+    assert store.requeues.count_requeue(RunSelection(status=DEFAULT_STATUSES), sample=1).total == 3
 
 
 def test_bulk_requeue_marks_letters_redriven(store_driver: StoreDriver) -> None:

@@ -1,0 +1,87 @@
+"""The filters with which the routes list, cancel and requeue runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Annotated, Any
+
+from pydantic import AwareDatetime, Field
+from starlette.responses import Response
+
+from oah.api.auth import Principal
+from oah.api.middleware.warnings import warn_if_unknown
+from oah.api.state import ApiState
+from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
+from oah.core.specs.base import Body
+from oah.errors import Unavailable
+from oah.ports.store.sessions.short_ids import IdKind
+from oah.ports.store.types import RunSelection
+from oah.services.access import workspaces
+from oah.services.runs.selection import find_unknown_names, parse_selection, reject_empty_filters
+from oah.services.runs.sessions import DEFAULT_POOL
+
+_Time = Annotated[AwareDatetime | Annotated[str, Field(max_length=64)], Field(union_mode="left_to_right")]
+_Labels = Annotated[list[str], Field(max_length=20)] | str | Annotated[dict[str, str], Field(max_length=20)]
+
+
+class RequeueFilterBody(Body):
+    """The filters of `GET /v1/runs`. For a requeue, `since` and `until` apply to a run's end, not its creation."""
+
+    status: list[RunStatus] | RunStatus | None = Field(
+        default=None, description="Defaults to `failed` and `timed_out`, or for a cancel to all unfinished ones."
+    )
+    error_code: str | None = Field(default=None, description="Only include this error code.")
+    recovery_state: RecoveryState | None = Field(default=None, description="Only include this recovery state.")
+    workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
+    agent: str | None = Field(default=None, description="Name of the agent profile.")
+    session: str | None = Field(default=None, description="Only include this session.")
+    parent: str | None = Field(default=None, description="Only include children of this run.")
+    run_class: RunClass | None = Field(default=None, description="Only include this scheduling class.")
+    pool: str | None = Field(default=None, description="Only include this pool.")
+    worker: str | None = Field(default=None, description="Name or ID of the worker of the last attempt.")
+    actor: str | None = Field(default=None, description="An actor, such as `person:EMAIL`, `key:ID` or `me`.")
+    label: _Labels = Field(default=[], description="Session labels, as `KEY=VALUE` or `KEY`, or as an object.")
+    q: str | None = Field(default=None, max_length=200, description="Text in a prompt, title, session key or ID.")
+    cwd: str | None = Field(default=None, max_length=4096, description="Only sessions with exactly this `cwd`.")
+    created_after: AwareDatetime | None = Field(default=None, description="Only include runs created after this time.")
+    since: _Time | None = Field(default=None, description="Earliest time, or an age such as `2h`.")
+    until: _Time | None = Field(default=None, description="Latest time, or an age such as `2h`.")
+
+    def select(self, state: ApiState, caller: Principal) -> RunSelection:
+        """Return the selection of a request that changes runs. Raises `InvalidRequest` or `NotFound`."""
+        given = self.model_dump(exclude_none=True)
+        reject_empty_filters(given)
+        return select_runs(state, caller, given)
+
+
+def select_runs(state: ApiState, caller: Principal, given: Mapping[str, Any]) -> RunSelection:
+    """Resolve the workspace and the abbreviated IDs of a request's filters, and parse the others."""
+    values = dict(given)
+    workspace_id = caller.workspace_id
+    if (workspace := values.pop("workspace", None)) is not None:
+        workspace_id = workspaces.resolve(state.context.store.access, workspace, caller.workspace_id)
+    for name, kind in (("session", IdKind.SESSION), ("parent", IdKind.RUN)):
+        if values.get(name) is not None:
+            values[name] = state.expand_id(caller, kind, values[name])
+    return parse_selection(values, workspace_id, caller=caller.actor, now=state.context.clock.now())
+
+
+def warn_of_unknown_names(response: Response, state: ApiState, selection: RunSelection) -> None:
+    """Warn about an agent, a pool or a worker that has never existed. Call this if the selection matches no run."""
+    matching = selection.matching
+    if matching is None:
+        return
+    if matching.agent is not None:
+        warn_if_unknown(response, "agent", matching.agent, state.known_agents(matching.agent))
+    for kind, name in find_unknown_names(state.context.store.runs, selection):
+        with suppress(Unavailable):
+            if not _is_live(state, kind, name):
+                warn_if_unknown(response, kind, name, ())
+
+
+def _is_live(state: ApiState, kind: str, name: str) -> bool:
+    broker = state.context.broker
+    if kind == "worker":
+        return bool(broker.find_workers(name))
+    return name == DEFAULT_POOL or any(name in each.served_pools for each in broker.list_recent_workers())
