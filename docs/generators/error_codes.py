@@ -42,7 +42,9 @@ def _uses():
         for node in ast.walk(module):
             if isinstance(node, ast.FunctionDef):
                 names = [each.arg for each in node.args.args if each.arg != "self"]
-                if set(names) & set(CODE_PARAMETERS) and set(names) & set(MESSAGE_PARAMETERS):
+                # A numeric code belongs to JSON-RPC.
+                texts = {each.arg for each in node.args.args if dotted(each.annotation) != "int"}
+                if texts & set(CODE_PARAMETERS) and set(names) & set(MESSAGE_PARAMETERS):
                     signatures[node.name] = names
     for module in modules:
         known = {name: value for name, value in (constants | _assignments(module.body)).items() if name.isupper()}
