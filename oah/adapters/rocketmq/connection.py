@@ -61,8 +61,10 @@ class Connection:
         self._address = address
         self._channel = _open_channel(url, address)
         self._stub = protocol.MessagingServiceStub(self._channel)
-        # Signing reads only the credentials. The real address may be IPv6, which this class cannot parse.
-        self._signing = ClientConfiguration(f"unused:{DEFAULT_PORT}", Credentials(url.access_key, url.secret))
+        # Signing does not read the address. The real address may be IPv6, which this class cannot parse.
+        self._signing = ClientConfiguration(
+            f"unused:{DEFAULT_PORT}", Credentials(url.access_key, url.secret), url.namespace
+        )
         self._client_id = ClientId().client_id
         self._closed = threading.Event()
         self._settings_stream: Any = None
@@ -169,7 +171,7 @@ class Connection:
                 self._check(stream, result.status)
 
     def _resource(self, stream: str) -> Any:
-        return protocol.Resource(name=self._url.resource_name(stream))
+        return protocol.Resource(name=self._url.resource_name(stream), resource_namespace=self._url.namespace)
 
     def _sign(self) -> Any:
         return Signature.metadata(self._signing, self._client_id)

@@ -19,6 +19,7 @@ GROUP_RETRIES = 1_000_000
 _OPTIONS = {
     "ca": (".+", "a file"),
     "cluster": (r"[\w.-]+", "a cluster's name"),
+    "namespace": (r"[\w-]+", "an instance's ID"),
     "prefix": (r"[\w-]{1,24}", "1 to 24 letters, digits, '_' or '-'"),
 }
 
@@ -43,6 +44,7 @@ class RocketMqUrl:
     tls: bool
     ca: str | None = None
     cluster: str = "DefaultCluster"
+    namespace: str = ""
     prefix: str = "oah"
 
     @classmethod

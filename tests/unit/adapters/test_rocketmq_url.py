@@ -1,7 +1,10 @@
 """A RocketMQ URL is checked before any connection, and names the topics and groups."""
 
+from contextlib import closing
+
 import pytest
 
+from oah.adapters.rocketmq.connection import Connection
 from oah.adapters.rocketmq.url import RocketMqUrl
 from oah.bus.transports import validate_bus_url
 from oah.errors import InvalidRequest
@@ -46,3 +49,10 @@ def test_commands_use_the_cluster_and_the_prefix():
     topic, group = RocketMqUrl.parse("rocketmq://mq?cluster=east&prefix=test").setup_commands("resp_out.shop.1")
     assert "-c east -t test-bus_resp_out_shop_1 " in topic
     assert "-c east -g test-bus_resp_out_shop_1 " in group
+
+
+def test_namespace_is_in_each_resource_and_in_the_signed_headers():
+    url = RocketMqUrl.parse("rocketmq://127.0.0.1:1?namespace=rmq-east-1")
+    with closing(Connection(url, url.address)) as connection:
+        assert connection._resource("req_in").resource_namespace == "rmq-east-1"
+        assert ("x-mq-namespace", "rmq-east-1") in connection._sign()
