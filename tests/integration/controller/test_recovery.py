@@ -201,6 +201,8 @@ def test_concurrent_mark_prevents_recovery(make_world: MakeWorld) -> None:
 
     world.leaders[0].broker.before["get_leases"] = stall
     world.lead(0, "recover_stale_owners")
+    [lease] = world.broker.get_leases(world.leaders[0].epochs.refresh(), [run.session_id])
+    assert lease.token == _claimed(world, run).token, "a refused recovery leaves the owner's lease in place"
     world.workers["w2"].claim()
     world.workers["w2"].start()
     assert _run(world, run.id).status is RunStatus.RUNNING, "the row changed after it was read"

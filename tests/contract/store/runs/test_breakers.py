@@ -225,6 +225,20 @@ def test_turning_breakers_off_releases_their_sessions(incident):
     assert incident.advance(is_enabled=False) == ["x", "y"]
 
 
+def test_leader_loses_a_race_against_a_worker_that_changes_the_breaker(incident, driver, monkeypatch):
+    """The leader has decided to close the breaker, but a trial fails before the leader's write."""
+    database = incident.breakers._database
+
+    def fail_first():
+        monkeypatch.undo()
+        incident.fail(incident.trial)
+        return database.write()
+
+    monkeypatch.setattr(database, "write", fail_first)
+    incident.breakers.advance_breakers(is_enabled=False)
+    assert [each.breaker.failures for each in driver.store.problems.read_facts(None).breakers] == [4]
+
+
 def test_publication_does_not_wait_for_the_provider(incident):
     incident.queue("x", options={"publish": {"skip_agent": True}})
     assert isinstance(incident.claim("x")[0], StartedRun)
