@@ -330,8 +330,8 @@ def test_direct_session_continues_after_an_upgrade_and_a_rollback(release):
         assert "turns=3 " in laptop.exec("-c", "third-prompt").stdout
 
 
-@pytest.mark.parametrize("release", ["0.7.0"], indirect=True)
-def test_lead_and_its_children_work_as_ordinary_sessions_after_a_rollback(release, site, short_tmp):
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_lead_its_children_and_templates_work_after_a_rollback(release, site, short_tmp):
     lead = start_lead(site, messages_from="related")
     lead.delegate().end(script="echo work > file")
     lead("wait")
@@ -348,7 +348,9 @@ def test_lead_and_its_children_work_as_ordinary_sessions_after_a_rollback(releas
     (short_tmp / "agents.d").mkdir()
     for name in (AGENT, OTHER):
         profile = continuing_agent.PROFILE.replace(f'"{continuing_agent.NAME}"', f'"{name}"')
-        (short_tmp / f"agents.d/{name}.toml").write_text(f"{profile}\n[options.permissions.ask]\n")
+        (short_tmp / f"agents.d/{name}.toml").write_text(
+            f"{profile}\n[options.permissions.ask]\n[options.delegate_to]\n"
+        )
     settings = {"OAH_BLOBS_DIR": str(site.root / "blobs"), "OAH_HOMES_MODE": "archived", "OAH_AUTH": "off"}
     options = {"workers": 1, "lease_seconds": 30, "database_url": site.database_url, "wait": False}
     with (
@@ -362,7 +364,8 @@ def test_lead_and_its_children_work_as_ordinary_sessions_after_a_rollback(releas
             assert old.session_messages(session)
             assert old.execute('["echo old >> file"]', session=session, timeout=180)["error"] is None
         assert old.download_file("ses_2", "file") == b"work\nold\n"
-        assert old.create_session()["agent"] == AGENT
+        assert [each["name"] for each in old.children(site.session)] == ["parser"]
+        assert old.create_session().items() >= template.items()
         assert old.trigger_schedule(old.schedules()[0]["id"])["run_id"]
 
 

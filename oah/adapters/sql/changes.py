@@ -10,8 +10,8 @@ from sqlalchemy import Row, delete, func, select, update
 
 from oah.adapters.sql.columns import in_values, now, to_us
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
-from oah.adapters.sql.db.plan_level import FIELDS_SINCE_0_8
 from oah.adapters.sql.db.rows import to_datetime
+from oah.adapters.sql.db.session_fields import decode_template, encode_template
 from oah.adapters.sql.db.text import sanitize_json, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs.sessions import insert_session
@@ -35,9 +35,7 @@ class ChangeRepository(Repository):
 
     def put_change(self, change: Change) -> None:
         """Create a change, or replace its options."""
-        session = dict(change.session)
-        newer = {name: session.pop(name) for name in FIELDS_SINCE_0_8 if name in session}  # 0.7.0 would refuse them.
-        options = sanitize_json({"session": session, "newer_session": newer, "run": change.run})
+        options = sanitize_json({"session": encode_template(change.session), "run": change.run})
         key = {"workspace_id": change.workspace_id, "name": change.name}
         with self._transaction() as transaction:
             row = transaction.upsert(changes).values(
@@ -178,7 +176,8 @@ def _change_from_row(row: Row[Any]) -> Change:
     return Change(
         workspace_id=row.workspace_id,
         name=row.name,
-        session=row.options["session"] | row.options.get("newer_session", {}),
+        # Release 0.8.0 kept its new fields apart.
+        session=decode_template(row.options["session"]) | row.options.get("newer_session", {}),
         run=row.options["run"],
         created_by=row.created_by,
         created_at=to_datetime(row.created_at),

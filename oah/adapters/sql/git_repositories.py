@@ -14,7 +14,7 @@ from oah.adapters.sql.pull_requests import record_opening
 from oah.adapters.sql.schema.results import repositories
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.model.repositories.repository import Checkout, FileCopy, decode_repository, encode_repository, from_stored
+from oah.core.model.repositories.repository import Checkout, FileCopy, decode_repository, from_stored
 from oah.core.model.runs.report import DiffSummary, report_from_dict
 from oah.core.policy.repositories.definitions import follow
 from oah.core.policy.storage.spare_directories import SpareKey
@@ -32,7 +32,7 @@ class GitDefinitionRepository(Repository):
 
     def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:
         """Create or replace a repository, and update the copies in its open sessions."""
-        values, previous = {"fields": encode_repository(fields)}, self.list_repositories(workspace_id).get(name)
+        values, previous = {"fields": dict(fields)}, self.list_repositories(workspace_id).get(name)
         with self._transaction() as transaction:
             row = transaction.upsert(repositories).values(workspace_id=workspace_id, name=name, **values)
             transaction.connection.execute(

@@ -50,14 +50,6 @@ def command(api, line):
     return CliRunner().invoke(oah, ["--url", api.url, *line.split()], env={"OAH_API_KEY": api.secrets["manager"]})
 
 
-def test_level_plan_is_stored_as_read_only_for_earlier_releases(api, repo, sqlite_url):
-    assert command(api, f"repo add shop {repo.url} --secret GIT --watch --agent {AGENT} --permissions plan").stdout
-    assert api.store.watches.list_watches(None)[0].session == {"agent": AGENT, "permissions": "plan"}
-    with closing(sqlite3.connect(sqlite_url.removeprefix("sqlite:///"))) as connection:
-        [(options,)] = connection.execute("SELECT options FROM watches")
-    assert json.loads(options)["session"]["permissions"] == "read_only"
-
-
 def test_watch_warns_until_its_sessions_are_safe_and_reports_polling_errors(api, repo):
     client, add = api.client(), f"repo add shop {repo.url} --secret GIT"
     assert "need --watch" in command(api, f"{add} --agent {AGENT}").stderr

@@ -83,7 +83,7 @@ def run_turn(prompt):
 
 def handle(method, params):
     if method == "initialize":
-        return {"protocolVersion": 1, "agentCapabilities": {"loadSession": True}}
+        return {"protocolVersion": 1, "agentCapabilities": {"loadSession": True, "mcpCapabilities": {"http": True}}}
     if method == "session/prompt":
         return {"stopReason": run_turn(params["prompt"][0]["text"])}
     if method == "session/load":

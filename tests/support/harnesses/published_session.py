@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from sqlalchemy import update
 
 from oah.adapters.sql.schema.runs import sessions
-from oah.core.model.repositories.repository import GitRepository, encode_repository
+from oah.core.model.repositories.repository import GitRepository
 from tests.support import eventually
 from tests.support.agents.scripted_agent import failure, reply
 from tests.support.harnesses.attempts import AGENT, ENDED
@@ -128,7 +128,7 @@ class PublishedSession:
             self.site.open_session(agent, title="Topic", env=self._env, repository=self.site.repository())
             self.id = self.site.session
         fields = {name: value for name, value in asdict(self.repository).items() if value is not None}
-        options = {**self._options, "repository": encode_repository(fields)}
+        options = {**self._options, "repository": fields}
         with self.site.store._database.write() as connection:
             connection.execute(update(sessions).filter_by(id=self.id).values(options=options))
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from oah.adapters.sql.columns import from_us
 from oah.adapters.sql.db.decoding import decode_or, row_decoder
-from oah.adapters.sql.db.plan_level import decode_options, decode_template
+from oah.adapters.sql.db.session_fields import decode_options, decode_template
 from oah.core.model.access.workspace import ApiKey, Scope, SignInKind, Workspace
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, KeyId, RunId, SessionId, WorkerId, WorkspaceId

@@ -7,7 +7,6 @@ from typing import Any
 
 from sqlalchemy import null, select, update
 
-from oah.adapters.sql.db.plan_level import encode_options
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.runs.session_audit import audit_session
@@ -40,7 +39,7 @@ def change_settings(
         for name in changed
     }
     audit_session(transaction, session_id, "session.changed", by=by, data=data)
-    values = {"env": dict(after.env), "options": encode_options(after.options) or null()}
+    values = {"env": dict(after.env), "options": dict(after.options) or null()}
     transaction.connection.execute(update(sessions).filter_by(id=session_id).values(**values))
 
 

@@ -11,7 +11,6 @@ from sqlalchemy import Connection, bindparam, func, insert, null, select, text, 
 
 from oah.adapters.sql.columns import MICROSECOND, from_us, in_values, now
 from oah.adapters.sql.db.pagination import fetch_page
-from oah.adapters.sql.db.plan_level import encode_options
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
@@ -62,7 +61,7 @@ def insert_session(connection: Connection, session: Session) -> None:
         "labels": dict(session.labels),
         "metadata": dict(session.metadata),
         "wake": session.wake.value,
-        "options": encode_options(session.options) or null(),
+        "options": dict(session.options) or null(),
         "parent_run_id": session.parent_run_id,
         "actor": session.actor,
     }

@@ -13,8 +13,8 @@ from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import fetch_page
-from oah.adapters.sql.db.plan_level import decode_template, encode_template
 from oah.adapters.sql.db.rows import decode_object, to_datetime, to_optional_datetime
+from oah.adapters.sql.db.session_fields import decode_template, encode_template
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.fleet import schedule_firings, schedules

@@ -10,7 +10,7 @@ from sqlalchemy import RowMapping, bindparam, delete, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
-from oah.adapters.sql.db.plan_level import decode_template, encode_template
+from oah.adapters.sql.db.session_fields import decode_template, encode_template
 from oah.adapters.sql.db.text import encode_json, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.results import repositories

@@ -13,8 +13,6 @@ DEFAULT_FIX_TURNS = 2
 DEFAULT_COMMAND_SECONDS = 1800.0
 SESSION_PLACEHOLDER = "{session}"
 DEFAULT_BRANCH = f"oah/{SESSION_PLACEHOLDER}"
-_GUARDED_FIELDS = ("branch", "base", "pull_request", "directory", "author", "signing_secret", "hooks", "app_id")
-"""Release 0.3.0 does not know these fields, and would publish against them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -235,19 +233,10 @@ def from_stored(kind: type[_Stored], document: Mapping[str, Any]) -> _Stored:
     return kind(**known)
 
 
-def encode_repository(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the stored form of a repository's fields.
-
-    If release 0.3.0 would ignore a rule such as signing, it finds a URL on the same host that leads to no repository.
-    Its workers then fail instead of publishing, and its API still reserves the credentials.
-    """
-    if not any(fields.get(name) for name in _GUARDED_FIELDS):
-        return dict(fields)
-    address = parse_git_url(fields["url"])
-    return {**fields, "url": f"{address.origin}/.requires-oah-0.4.0/{address.path}", "guarded_url": fields["url"]}
-
-
 def decode_repository(stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a repository's fields as the API shows them."""
+    """Return a repository's fields as the API shows them.
+
+    Releases 0.4.0 to 0.8.0 could store a false `url` that stopped older workers, with the real one in `guarded_url`.
+    """
     fields = {name: value for name, value in stored.items() if name not in ("guarded_url", "overrides")}
     return fields | ({"url": stored["guarded_url"]} if "guarded_url" in stored else {})

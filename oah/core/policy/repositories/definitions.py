@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from oah.core.model.repositories.repository import SESSION_PLACEHOLDER, decode_repository, encode_repository
+from oah.core.model.repositories.repository import SESSION_PLACEHOLDER, decode_repository
 from oah.core.model.sessions.session import Session
 from oah.core.options import AUTOMATIC_REVIEW, CHANGE, NEEDS_RELEASE, RepositoryOptions, SessionOptions
 
@@ -27,7 +27,7 @@ def combine(definition: Mapping[str, Any], requested: Mapping[str, Any]) -> Repo
     if "pull_request" in requested:  # The pull request decides these.
         fields = {name: value for name, value in fields.items() if name not in ("ref", "base", "branch")}
     overrides = {"overrides": sorted(requested.keys() - {"name"})} if definition else {}
-    return cast(RepositoryOptions, encode_repository(fields) | overrides)
+    return cast(RepositoryOptions, fields | overrides)
 
 
 def follow(
@@ -43,7 +43,7 @@ def follow(
     overrides = option.get("overrides", differing)
     current = {name: value for name, value in definition.items() if name not in (*_STARTING_POINT, "env")}
     own = {name: fields[name] for name in (*_STARTING_POINT, *overrides) if name in fields}
-    return encode_repository(current | own) | {"overrides": overrides}
+    return current | own | {"overrides": overrides}
 
 
 def for_fork(source: Session) -> SessionOptions:

@@ -5,7 +5,6 @@ import pytest
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.repositories.repository import Checkout, decode_repository
 from oah.core.model.sessions.session import Session, SessionState
-from oah.core.parsing.git_url import parse_git_url
 from oah.core.policy.repositories.definitions import combine, follow, for_fork
 from tests.support.samples.run_values import at
 
@@ -25,12 +24,11 @@ def test_pull_request_replaces_the_stored_starting_point():
     assert decode_repository(option) == SHOP | {"pull_request": 7}
 
 
-@pytest.mark.parametrize("rule", [{"signing_secret": "KEY"}, {"hooks": True}, {"app_id": "7"}])
-def test_release_0_3_0_cannot_reach_a_repository_whose_rules_it_would_ignore(rule):
-    option = follow(combine(SHOP, {"name": "shop"}), SHOP | rule)
-    seen, real = parse_git_url(option["url"]), parse_git_url(SHOP["url"])
-    assert (seen.origin, seen.path) == (real.origin, ".requires-oah-0.4.0/team/shop")
-    assert (decode_repository(option), follow(option, SHOP)["url"]) == (SHOP | rule, SHOP["url"])
+def test_false_url_of_an_earlier_release_is_read_and_not_written_again():
+    signed = SHOP | {"signing_secret": "KEY"}
+    stored = signed | {"url": "https://git.example.test/.requires-oah-0.4.0/team/shop", "guarded_url": SHOP["url"]}
+    assert decode_repository(stored) == signed
+    assert follow(stored, signed) == signed | {"overrides": []}
 
 
 def test_session_records_its_overrides_and_never_the_stored_variables():
