@@ -145,12 +145,12 @@ class UsageRepository(Repository):
             return _enforce_budgets(transaction.hot, [workspace_id]).get(workspace_id)
 
     def record_usage(self, fence: RunFence, total: Usage, model: str = "") -> None:
-        """See ports.store.results.UsageStore."""
+        """See `UsageStore`."""
         with self._hot_transaction([fence.session_id]) as transaction:
             AttemptLedger(transaction, [fence]).record_usage(fence, total, model)
 
     def list_limits(self, run_id: RunId, workspace_id: WorkspaceId) -> list[UsageLimit]:
-        """See ports.store.results.UsageStore."""
+        """See `UsageStore`."""
         with self._database.lookup() as sql:
             budget = sql.execute(_READ_BUDGET, workspace=workspace_id)
             limits = [
@@ -164,14 +164,14 @@ class UsageRepository(Repository):
         return limits
 
     def has_limited_run(self, session_id: SessionId) -> bool:
-        """See ports.store.results.UsageStore."""
+        """See `UsageStore`."""
         limit = func.coalesce(runs.c.options["max_tokens"].as_float(), runs.c.options["max_cost_usd"].as_float())
         statement = select(runs.c.report["usage"]).where(runs.c.session_id == session_id, limit.is_not(None))
         with self._database.read() as connection:
             return any(map(usage_from_dict, connection.scalars(statement).all()))
 
     def hold_key(self, digest: str, wait: timedelta) -> None:
-        """See ports.store.results.UsageStore."""
+        """See `UsageStore`."""
         c = provider_holds.c
         with self._transaction() as transaction:
             row = transaction.upsert(provider_holds).values(key_digest=digest, held_until=_after(wait))
@@ -185,13 +185,13 @@ class UsageRepository(Repository):
             transaction.connection.execute(delete(provider_holds).where(c.key_digest.in_(expired)))
 
     def find_key_hold(self, digest: str) -> timedelta:
-        """See ports.store.results.UsageStore."""
+        """See `UsageStore`."""
         with self._database.lookup() as sql:
             ages = [row.age for row in sql.execute(_READ_KEY_HOLD, digest=digest)()]
         return timedelta(microseconds=-min([0, *ages]))
 
     def mark_held(self, fence: RunFence, wait: timedelta, message: str = "") -> None:
-        """See ports.store.results.UsageStore."""
+        """See `UsageStore`."""
         key = {"run_id": fence.run_id, "attempt": fence.attempt}
         until = _after(wait) if wait > timedelta(0) else None
         with self._transaction([fence.session_id]) as transaction:

@@ -50,13 +50,13 @@ class ActivityRepository(Repository):
         return Activity(counts["queued"], counts["running"], counts["waiting_tool"], finished)
 
     def has_work(self, *, within: timedelta) -> bool:
-        """See ports.store.activity.ActivityStore."""
+        """See `ActivityStore`."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             return bool(connection.scalar(select_has_work(), {"within": within // MICROSECOND}))
 
     def count_unsaved_sessions(self) -> int:
-        """See ports.store.activity.ActivityStore."""
+        """See `ActivityStore`."""
         with self._database.read() as connection:
             return count_unsaved_sessions(connection)
 

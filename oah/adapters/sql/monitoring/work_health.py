@@ -22,7 +22,7 @@ _YOUNG_ATTEMPT = timedelta(minutes=1)
 
 
 def read_work_health(connection: Connection, workspace_id: WorkspaceId | None) -> WorkHealth:
-    """See ports.store.activity.ActivityStore."""
+    """See `ActivityStore`."""
     timestamp = connection.execute(select(now())).scalar_one()
     is_held = exists().where(
         run_attempts.c.run_id == runs.c.id,
@@ -50,7 +50,7 @@ def _copies_repositories(connection: Connection) -> bool:
 
 
 def count_unsaved_sessions(connection: Connection) -> int:
-    """See ports.store.activity.ActivityStore."""
+    """See `ActivityStore`."""
     return connection.execute(select(func.count()).select_from(sessions).where(text(IS_UNSAVED))).scalar_one()
 
 

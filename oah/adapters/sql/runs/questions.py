@@ -160,7 +160,7 @@ class QuestionRepository(StepRepository):
     def record_sleep(
         self, fence: RunFence, number: int, call: str, *, has_hooks: bool = False, checkpoint: str = ""
     ) -> RunTransitionResult:
-        """See ports.store.questions.QuestionStore."""
+        """See `QuestionStore`."""
         with self._transaction([fence.session_id]) as transaction:
             run = find_fenced_run(transaction, fence)
             step = None if run is None else _defer_step_of_attempt(transaction, fence, number)()
@@ -178,7 +178,7 @@ class QuestionRepository(StepRepository):
         return build_write_result(queue_state, applied=True, status=status, number=event)
 
     def wake_runs(self, *, limit: int, everyone: bool = False) -> list[tuple[SessionId, int]]:
-        """See ports.store.questions.QuestionStore."""
+        """See `QuestionStore`."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             due = connection.execute(sleep.select_due(everyone=everyone).limit(limit)).all()
@@ -193,7 +193,7 @@ class QuestionRepository(StepRepository):
         return woken
 
     def list_tied_workers(self) -> set[WorkerId]:
-        """See ports.store.questions.QuestionStore."""
+        """See `QuestionStore`."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             return {WorkerId(row.worker_id) for row in connection.execute(sleep.select_tied_workers())}

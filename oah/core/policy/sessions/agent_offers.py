@@ -30,7 +30,7 @@ class AgentNeeds:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentOffer:
-    """The fields to add to a workspace's defaults. See `oah.core.documents.AgentOffer`."""
+    """The fields to add to a workspace's defaults. See `documents.AgentOffer`."""
 
     name: str
     proposed: bool
