@@ -4,9 +4,19 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from collections.abc import Iterator
+from typing import NamedTuple
 
 import oah
+
+
+class _Stamp(NamedTuple):
+    """The version of a file. Its change time would not do: uv changes that whenever it links the file elsewhere."""
+
+    inode: int = 0
+    size: int = 0
+    modified_ns: int = 0
 
 
 class LoadedCode:
@@ -24,7 +34,8 @@ class LoadedCode:
 
     def has_changed_since(self, time_ns: int) -> bool:
         """Return whether a file has changed since a time of the system clock, such as the start of the imports."""
-        return any(stamp >= time_ns for stamp in self._stamps.values())
+        now_ns = time.time_ns()  # An archive can give a file any later time.
+        return any(time_ns <= stamp.modified_ns <= now_ns for stamp in self._stamps.values())
 
     def is_current(self) -> bool:
         """Return whether no file has been changed, added or removed."""
@@ -34,7 +45,7 @@ class LoadedCode:
         """Return whether OAH and its interpreter still exist."""
         return os.path.exists(oah.__file__) and os.path.exists(sys.executable)
 
-    def _read_stamps(self) -> dict[str, int]:
+    def _read_stamps(self) -> dict[str, _Stamp]:
         return {path: _read_stamp(path) for path in (*self._others, *self._list_own_files())}
 
     def _list_own_files(self) -> Iterator[str]:
@@ -43,9 +54,9 @@ class LoadedCode:
             yield from (f"{directory}/{name}" for name in names)
 
 
-def _read_stamp(path: str) -> int:
-    """Return the change time, which an installer cannot preserve. It is 0 for a missing file."""
+def _read_stamp(path: str) -> _Stamp:
     try:
-        return os.stat(path).st_ctime_ns
+        status = os.stat(path)
     except OSError:
-        return 0
+        return _Stamp()
+    return _Stamp(status.st_ino, status.st_size, status.st_mtime_ns)

@@ -49,11 +49,12 @@ def test_changed_module_makes_the_code_stale(tmp_path, monkeypatch, change):
     file = tmp_path / "preloaded_library.py"
     file.touch()
     monkeypatch.setitem(sys.modules, file.stem, SimpleNamespace(__file__=str(file)))
-    code, stamp = LoadedCode(), file.stat().st_ctime_ns
+    code = LoadedCode()
+    assert code.has_changed_since(file.stat().st_mtime_ns)
+    os.link(file, tmp_path / "in_another_environment.py")
+    file.chmod(0o600)
     assert code.is_current()
-    assert code.has_changed_since(stamp)
-    while file.exists() and file.stat().st_ctime_ns == stamp:  # The clock of a file system advances in steps.
-        change(file)
+    change(file)
     assert not code.is_current()
 
 
