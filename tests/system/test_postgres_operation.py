@@ -9,7 +9,10 @@ import pytest
 
 from oah.adapters.sql.lookup_indexes import LOOKUP_INDEXES
 from oah.adapters.sql.store import open_store
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.step import StepKind, StepReport
 from oah.errors import Unavailable
+from oah.ports.store.runs.results import AgentStep
 from oah.testing.fleet import Fleet
 from tests.support.harnesses.store_driver import StoreDriver, fence_of
 from tests.support.harnesses.traffic import run_doctor, under_load
@@ -40,8 +43,11 @@ def complete_run(driver):
     assert started.run.id == run.id
     mark = driver.store.attempts.mark("w.1", [("s1", fence_of(started).token)], timeout=timedelta(seconds=20))
     assert mark.confirmed == {"s1"}
+    driver.store.agent_steps.record([AgentStep(fence_of(started), StepReport("1", StepKind.TOOL, "Bash"))])
+    driver.store.usage.record_usage(fence_of(started), Usage(input_tokens=7))
     assert driver.settle(started).applied
-    assert driver.run(run.id).status == "completed"
+    assert driver.events()[-2:] == ["run.step_started", "run.completed"]
+    assert (driver.run(run.id).status, driver.run(run.id).report.usage.input_tokens) == ("completed", 7)
 
 
 def test_fleet_migrates_and_completes_runs_behind_pgbouncer(pair, tmp_path):
