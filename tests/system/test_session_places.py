@@ -3,6 +3,7 @@
 Each *reader* is one use of such a path. It gets a directory, and returns everything that it has learned from it.
 """
 
+import io
 import json
 import os
 import sqlite3
@@ -11,6 +12,7 @@ import tempfile
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -26,11 +28,14 @@ from oah.adapters.agents.logs.expressions import compile_signal_rules
 from oah.adapters.agents.logs.files import FileTail, LogFiles
 from oah.adapters.agents.profiles import read_builtin_profile
 from oah.adapters.agents.session_files import SessionFiles
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.adapters.homes.workdir.local import HostDirectories
 from oah.core.dialogue.config.program import StartFile
 from oah.core.dialogue.launch import Launch
 from oah.core.model.sessions.project_config import ConfigSource
+from oah.core.model.storage.session_file import Upload
 from oah.core.policy.isolation.sandbox import PathPolicy
-from oah.errors import AgentError
+from oah.errors import AgentError, OahError
 from oah.files import operations
 from oah.ports.agent import AgentSpec, TurnRequest
 
@@ -90,7 +95,32 @@ def remove_mount_point(files):
     return None
 
 
+def open_transfers(files):
+    """Without the list of private directories, only the sandbox protects them."""
+    spec = files.spec
+    directories = HostDirectories(work=(), private=(), limit=100, user=AgentUser(spec.uid, None, files._sandbox))
+    return directories.open(
+        SimpleNamespace(id=spec.session_id, workspace_id=spec.workspace_id, cwd=spec.cwd, options={})
+    )
+
+
+def download(files):
+    content = io.BytesIO()
+    with suppress(OahError):
+        open_transfers(files).read("sub/notes", content)
+    return content.getvalue()
+
+
+def upload(files):
+    with suppress(OahError):
+        open_transfers(files).write(Upload("sub/notes", b"changed"))
+        return MARKER
+    return None
+
+
 READERS = {
+    download: "sub/notes",
+    upload: "sub/notes",
     attach: "sub/notes",
     adopt_history: "notes",
     read_settings: ".claude/settings.json",
@@ -134,7 +164,6 @@ class Host:
         self.hidden = self.data / "work/other"
         for directory in (self.hidden, self.project):
             fill(directory, uid)
-        (self.data / "homes/ours/other").mkdir(parents=True)
         policy = PathPolicy(hidden=(str(self.data),))
         roots = {"homes": (self.data / "homes",), "work": (self.data / "work",)}
         self.sandbox = KernelSandbox(mechanism=mechanism, policy=policy, **roots)
@@ -178,8 +207,6 @@ def read(reader, files):
 
 
 def name_foreign_directory(host, entry):
-    """Without a home in this workspace, the directory belongs to another one."""
-    (host.data / "homes/ours/other").rmdir()
     return host.open(host.hidden)
 
 
@@ -231,6 +258,7 @@ def test_no_hidden_marker_leaks_or_changes(host, reader, trick):
     ("cwd", "name", "is_visible"), [(".", "data/work/other/", False), ("data/work/other", "", True)]
 )
 def test_session_directory_is_visible_only_as_the_working_directory(host, cwd, name, is_visible):
+    (host.data / "homes/ours/other").mkdir(parents=True)  # This puts the other session into the same workspace.
     with closing(host.open(host.project, cwd=host.root / cwd)) as files:
         content = b""
         with suppress(OSError), files.cwd.file(f"{name}sub/notes").open() as file:

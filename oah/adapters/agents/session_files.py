@@ -14,6 +14,7 @@ from functools import cached_property
 from pathlib import Path, PurePath
 
 from oah.adapters.agents.host.sandbox import session_roots
+from oah.adapters.agents.host.sandbox.file_server import DEADLINE_SECONDS
 from oah.adapters.agents.host.sandbox.places import Place, SandboxedCalls
 from oah.core.dialogue.transcripts.resume_rules import REF_PLACEHOLDER
 from oah.errors import AgentError
@@ -56,7 +57,7 @@ class SessionFiles:
         self.home = open_home(spec)
         self.scratch = open_scratch(spec, scratch)
         self._sandbox = sandbox
-        self._calls = SandboxedCalls(self._confine, self.home.owner)
+        self._calls = SandboxedCalls(self._confine, self.home.owner, seconds=DEADLINE_SECONDS)
         self.cwd = self.reach(spec.cwd)
 
     def reach(self, directory: str | PurePath) -> Place:

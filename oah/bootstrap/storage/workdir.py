@@ -26,7 +26,7 @@ def build_host_directories(settings: Settings) -> HostDirectories:
         work=tuple(filter(None, (roots.work, roots.shared_work))),
         private=_private_directories(settings),
         limit=settings.limits.download_bytes,
-        user=AgentUser(roots.uid, roots.gid),
+        user=AgentUser(roots.uid, roots.gid, roots.sandbox),
     )
 
 

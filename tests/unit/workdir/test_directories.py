@@ -31,7 +31,7 @@ def root(tmp_path) -> Path:
 @pytest.fixture(params=["local", "archived"])
 def directory(request, root):
     if request.param == "local":
-        return LocalDirectory(root, AgentUser(), 100)
+        return LocalDirectory(root, AgentUser(), 100, (), ())
     blobs = DirectoryBlobs(root.with_name("blobs"))
     names = [path.name for path in root.iterdir() if not path.is_fifo()]
     blobs.put("a.work", subprocess.check_output(["tar", "-cz", "--", *names], cwd=root))
@@ -71,12 +71,12 @@ def test_read_refuses(directory, path, problem):
 def test_refused_write_changes_nothing(root, path):
     before = sorted(os.listdir(root))
     with pytest.raises(RequestError):
-        LocalDirectory(root, AgentUser(), 100, (root / "data",)).write(Upload(path, b"x"))
+        LocalDirectory(root, AgentUser(), 100, (root / "data",), ()).write(Upload(path, b"x"))
     assert (sorted(os.listdir(root)), root.with_name("outside").read_text()) == (before, "secret")
 
 
 def test_write_creates_parents_and_keeps_the_mode(root):
-    directory = LocalDirectory(root, AgentUser(), 100)
+    directory = LocalDirectory(root, AgentUser(), 100, (), ())
     directory.write(Upload("a/b/run.sh", b"1", executable=True))
     directory.write(Upload("a/b/run.sh", b"2"))
     assert ((root / "a/b/run.sh").read_bytes(), (root / "a/b/run.sh").stat().st_mode & 0o777) == (b"2", 0o755)
@@ -92,7 +92,7 @@ def test_invalid_paths(path):
 def test_files_are_accessed_as_the_agent(short_tmp):
     user = AgentUser(65534, 65534)
     user.make_directory(short_tmp / "work")
-    directory = LocalDirectory(short_tmp / "work", user, 100)
+    directory = LocalDirectory(short_tmp / "work", user, 100, (), ())
     directory.write(Upload("d/mine", b"x"))
     assert (short_tmp / "work/d/mine").stat().st_uid == 65534
     (short_tmp / "work/of-root").touch(mode=0o600)

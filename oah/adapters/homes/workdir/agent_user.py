@@ -4,15 +4,21 @@ from __future__ import annotations
 
 import os
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import IO
+from typing import IO, TypeVar
 
 from oah.adapters.agents.host.sandbox.launcher_pool import Command, get_shared_pool
+from oah.adapters.agents.host.sandbox.places import SandboxedCalls
 from oah.adapters.agents.host.sandbox.session_roots import usual_path
 from oah.ports.sandbox import Sandbox
+
+T = TypeVar("T")
+
+_TRANSFER_SECONDS = 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +57,12 @@ class AgentUser:
             offline=self.offline,
         )
         return get_shared_pool().run(command, timeout=timeout, stdin=stdin, stdout=stdout)
+
+    def transfer(self, operation: Callable[..., T], *arguments: object, own: Sequence[Path]) -> T:
+        """Run an operation of `transfers` in a sandbox that includes the resolved paths `own`. Raises OSError."""
+        confinement = None if self.sandbox is None else self.sandbox.confinement(own)
+        with closing(SandboxedCalls(lambda: confinement, (self.uid, self.gid), seconds=_TRANSFER_SECONDS)) as calls:
+            return calls.call(operation, *arguments)
 
     def make_directory(self, path: Path) -> None:
         """Create a directory for this user inside one that belongs to the worker. Raises OSError."""

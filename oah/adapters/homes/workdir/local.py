@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-import json
+import errno
 import os
-import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import timedelta
 from pathlib import Path
-from typing import IO
+from typing import IO, Any, TypeVar
 
+from oah.adapters.agents.host.sandbox import transfers
 from oah.adapters.homes.layout import resolve_path
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.file_errors import file_error
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.session_file import FileEntry, Upload, normalize_path
-from oah.errors import Conflict, Forbidden, Unavailable
+from oah.errors import AgentError, Forbidden, Unavailable
 from oah.ports.homes import PreparedHome
 
-_HELPER = Path(__file__).with_name("file_helper.py")
-_TIMEOUT = timedelta(seconds=60)
+_CHUNK_BYTES = 1024 * 1024
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,65 +41,68 @@ class HostDirectories:
     def open(self, session: Session, place: PreparedHome | None = None) -> LocalDirectory:
         """Open the session's directory. With `place`, create it first if it belongs to the session."""
         if session.cwd is not None:
-            return LocalDirectory(Path(session.cwd), self.user, self.limit, self.private)
+            return LocalDirectory(Path(session.cwd), self.user, self.limit, self.private, self._grant(session))
         if place is None:
             candidates = [root / session.id for root in self.work]
             if session.home is not None and session.home.generation and not any(map(os.path.isdir, candidates)):
                 raise Unavailable("the session's directory is no longer on its worker", code="files_unavailable")
-            return LocalDirectory(next(filter(os.path.isdir, candidates), candidates[0]), self.user, self.limit)
+            return self._open_own(next(filter(os.path.isdir, candidates), candidates[0]))
         if place.own_cwd:
             try:
                 self.user.make_directory(Path(place.cwd))
             except OSError as error:
                 raise file_error(error.errno or 0, "") from error
-        return LocalDirectory(Path(place.cwd), self.user, self.limit)
+        return self._open_own(Path(place.cwd))
+
+    def _open_own(self, root: Path) -> LocalDirectory:
+        return LocalDirectory(root, self.user, self.limit, (), (resolve_path(root),))
+
+    def _grant(self, session: Session) -> tuple[Path, ...]:
+        """Return what the session's agent gets for its `cwd`. A forbidden directory stays hidden."""
+        with suppress(AgentError):
+            if (sandbox := self.user.sandbox) is not None and session.cwd is not None:
+                return (sandbox.authorize_session(session.cwd, session.workspace_id, session.id, session.options),)
+        return ()
 
 
 @dataclass(frozen=True, slots=True)
 class LocalDirectory:
-    """Implements `WritableDirectory` through a helper program that runs as `user`."""
+    """Implements `WritableDirectory` as `user`, in a sandbox that includes the resolved paths `own`."""
 
     root: Path
     user: AgentUser
     limit: int
-    private: tuple[Path, ...] = ()
+    private: tuple[Path, ...]
+    own: tuple[Path, ...]
 
     def read(self, path: str, into: IO[bytes]) -> None:
         """Copy a file's content to `into`."""
-        self._call("read", path, stdout=into)
+        path = normalize_path(path)
+        with open(self._call(transfers.open_download, path), "rb") as file:
+            try:
+                if (left := os.fstat(file.fileno()).st_size) > self.limit:
+                    raise file_error(errno.EFBIG, path)
+                while left and (chunk := file.read(min(left, _CHUNK_BYTES))):
+                    left -= into.write(chunk)
+                into.flush()
+            except OSError as error:
+                raise file_error(error.errno or errno.EIO, path) from error
 
     def entries(self, path: str) -> Sequence[FileEntry]:
         """List a directory."""
-        return [FileEntry(*row) for row in json.loads(self._call("entries", path))]
+        rows: list[Any] = self._call(transfers.list_entries, normalize_path(path, allow_root=True))
+        return [FileEntry(*row) for row in rows]
 
     def write(self, upload: Upload) -> None:
         """Create or replace a file atomically."""
-        self._call("write_executable" if upload.executable else "write", upload.path, stdin=upload.content)
+        added_mode = 0o111 if upload.executable else 0
+        self._call(transfers.write_upload, normalize_path(upload.path), upload.content, added_mode)
 
-    def _call(self, operation: str, path: str, *, stdin: bytes = b"", stdout: IO[bytes] | None = None) -> bytes:
-        root, path = resolve_path(self.root), normalize_path(path, allow_root=operation == "entries")
+    def _call(self, operation: Callable[..., T], path: str, *arguments: object) -> T:
+        root = resolve_path(self.root)
         if any((root / path).is_relative_to(each.resolve()) for each in self.private):
             raise Forbidden(f"{path or '.'!r} is inside OAH's own data", code="file_forbidden")
-        ids = ("" if each is None else str(each) for each in (self.user.uid, self.user.gid))
-        argv = (
-            sys.executable,
-            "-I",
-            "-S",
-            "-X",
-            "utf8",
-            str(_HELPER),
-            operation,
-            str(root),
-            path,
-            str(self.limit),
-            *ids,
-        )
-        env = {name: value for name, value in os.environ.items() if name == "LD_LIBRARY_PATH"}
         try:
-            # The helper changes its user itself, because the agents' user may be unable to start this interpreter.
-            result = AgentUser().run(argv, cwd=Path("/"), env=env, timeout=_TIMEOUT, stdin=stdin, stdout=stdout)
+            return self.user.transfer(operation, str(root), path, *arguments, own=self.own)
         except OSError as error:
-            raise Conflict(f"{path!r} cannot be accessed: {error}", code="file_error") from error
-        if result.returncode:
-            raise file_error(result.returncode, path)
-        return result.stdout
+            raise file_error(error.errno or errno.EIO, path) from error

@@ -3,8 +3,9 @@
 The launcher's child runs `serve` instead of a program, because the agents' user may be unable to start Python. For the
 same reason, it imports this module before it enters the sandbox. Standard input is a socket to `places`.
 
-Each message is a file in memory with a marshalled value. A request has an operation's name and its arguments. A reply
-has the result, and the arguments of an OSError or None. A result that is an open file travels as a second descriptor.
+Each message is a file in memory with a marshalled value. A request has a deadline in seconds, and an operation's name
+and arguments. A reply has the result, and the arguments of an OSError or None. A result that is an open file travels as
+a second descriptor.
 
 The operations of this module follow links, so they must run only here.
 """
@@ -24,7 +25,7 @@ from itertools import islice
 
 from oah.adapters.agents.host.lean import signal, socket
 from oah.adapters.agents.host.libc import call
-from oah.adapters.agents.host.sandbox import network
+from oah.adapters.agents.host.sandbox import network, transfers
 from oah.files import operations
 from oah.files.checkouts import is_checkout
 
@@ -33,7 +34,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 DEADLINE_SECONDS = 10
-"""The limit of one operation, after which the server ends."""
+"""The usual limit of one operation, after which the server ends."""
 IDLE_SECONDS = 3
 _QUERY_SECONDS = 2.0
 _MAX_ROW_BYTES = 32 * 1024 * 1024
@@ -120,6 +121,9 @@ _OPERATIONS: tuple[Callable[..., object], ...] = (
     list_checkout_levels,
     find_in_subdirectories,
     query_database,
+    transfers.open_download,
+    transfers.write_upload,
+    transfers.list_entries,
 )
 
 
@@ -129,8 +133,8 @@ def serve() -> None:
     channel = socket.socket(fileno=0)
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     while select.select([channel], [], [], IDLE_SECONDS)[0] and (descriptors := network.receive(0)[1]):
-        name, arguments = read_message(descriptors[0])
-        signal.alarm(DEADLINE_SECONDS)
+        seconds, (name, *arguments) = read_message(descriptors[0])
+        signal.alarm(seconds)
         try:
             result = by_name[name](*arguments)
         except OSError as error:

@@ -37,10 +37,11 @@ class SandboxedCalls:
     """Runs file operations in one session's sandbox. Thread-safe.
 
     A server starts at the first call, and ends by itself after a few idle seconds. `confine` describes its sandbox,
-    and returns None on a host that has none.
+    and returns None on a host that has none. `seconds` is the deadline of each call.
     """
 
-    def __init__(self, confine: Callable[[], Confinement | None], owner: Owner) -> None:
+    def __init__(self, confine: Callable[[], Confinement | None], owner: Owner, *, seconds: int) -> None:
+        self._seconds = seconds
         self._confine = confine
         self._owner = owner
         self._lock = threading.Lock()
@@ -56,7 +57,9 @@ class SandboxedCalls:
                     pass
             self._stop()
             uid, gid = self._owner
-            self._server = _Server(Command(argv=FILE_SERVER, confinement=self._confine(), uid=uid, gid=gid))
+            self._server = _Server(
+                Command(argv=FILE_SERVER, confinement=self._confine(), uid=uid, gid=gid), self._seconds
+            )
             return cast("T", self._server.call(operation.__name__, arguments))
 
     def close(self) -> None:
@@ -83,10 +86,11 @@ class Place(Directory):
 class _Server:
     """One `file_server`, and the thread that waits for its end."""
 
-    def __init__(self, command: Command) -> None:
+    def __init__(self, command: Command, seconds: int) -> None:
+        self._seconds = seconds
         self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._started_at = time.monotonic()
-        self._thread = threading.Thread(target=_run, args=(command, theirs), name="session-files", daemon=True)
+        self._thread = threading.Thread(target=_run, args=(command, theirs, seconds), name="session-files", daemon=True)
         self._thread.start()
 
     @property
@@ -106,14 +110,14 @@ class _Server:
 
     def _exchange(self, name: str, arguments: tuple[object, ...]) -> list[int]:
         sent_at = time.monotonic()
-        file_server.send_message(self._socket, (name, arguments))
+        file_server.send_message(self._socket, (self._seconds, (name, *arguments)))
         poller = select.poll()
         poller.register(self._socket, select.POLLIN)
-        is_answered = poller.poll(1000 * (_START_SECONDS + file_server.DEADLINE_SECONDS))
+        is_answered = poller.poll(1000 * (_START_SECONDS + self._seconds))
         if is_answered and (descriptors := network.receive(self._socket.fileno())[1]):
             return descriptors
-        if time.monotonic() - sent_at >= file_server.DEADLINE_SECONDS:
-            raise TimeoutError(errno.ETIMEDOUT, f"the file did not respond within {file_server.DEADLINE_SECONDS} s")
+        if time.monotonic() - sent_at >= self._seconds:
+            raise TimeoutError(errno.ETIMEDOUT, f"the file did not respond within {self._seconds} s")
         raise ConnectionError(errno.ECONNRESET, "cannot enter the session's sandbox")
 
     def close(self) -> None:
@@ -121,8 +125,8 @@ class _Server:
         self._thread.join(1)
 
 
-def _run(command: Command, channel: socket.socket) -> None:
-    life = timedelta(seconds=_START_SECONDS + _REUSE_SECONDS + file_server.DEADLINE_SECONDS + file_server.IDLE_SECONDS)
+def _run(command: Command, channel: socket.socket, seconds: int) -> None:
+    life = timedelta(seconds=_START_SECONDS + _REUSE_SECONDS + seconds + file_server.IDLE_SECONDS)
     with channel:
         try:
             get_shared_pool().run(command, timeout=life, stdin=cast("IO[bytes]", channel))
