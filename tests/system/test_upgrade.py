@@ -15,7 +15,7 @@ from oah import __version__
 from oah.adapters.mock_model import mock_model
 from oah.adapters.sql.migrate import list_revisions
 from oah.cli.supervisor.process import spawn_child
-from oah.client import Client
+from oah.client import Client, KeyedSession
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import RELEASES, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
@@ -439,3 +439,63 @@ def test_script_for_a_release_keeps_working(release, server, gitea, short_tmp):
             with short_directory() as cwd:
                 done = subprocess.run(script, cwd=cwd, env=env, capture_output=True, text=True)
             assert done.returncode == 0, f"with the client in {client}: {done.stderr}"
+
+
+@pytest.mark.parametrize("agent", ["claude-code-direct", "codex-direct"])
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_keyed_conversation_lasts_through_deploys_and_a_rejected_message(release, agent, tmp_path):
+    program = real_agents.PROGRAMS[real_agents.program_of(agent)]
+    releases = Releases(release)
+    env = {"PATH": real_agents.path(real_agents.package_of(agent)), "OAH_WORKER__PROFILES": f'["{agent}"]'}
+    fleet = Fleet(tmp_path / "d", workers=1, lease_seconds=15, env=env, starter=releases, ready_within=180)
+
+    def deploy(*, old):
+        releases.old = old
+        for name in ("worker-1", "controller", "api"):
+            fleet.kill(name, signal.SIGTERM, reap=120)
+            fleet.restart(name)
+        fleet.wait_ready(within=120)
+
+    def say(text, **options):
+        model.requests.clear()
+        return fleet.client.execute(text, session=ticket, timeout=300, **options)
+
+    def model_got(*texts):
+        return any(all(text in json.dumps(each.body) for text in texts) for each in model.requests)
+
+    def lose_the_worker_once(question):
+        asked.append(question)
+        if len(asked) > 1:
+            return "yes"
+        fleet.kill("worker-1")
+        fleet.restart("worker-1")
+        return None
+
+    with fleet, mock_model() as model:
+        model.reject("forbidden-word")
+        variables = real_agents.environment(agent, model.url, tmp_path)
+        ticket = KeyedSession("ticket-7", agent, env=variables, instructions="Old rules.", permissions="all")
+        say("first-message", check=True)
+
+        deploy(old=False)
+        ticket = KeyedSession(
+            "ticket-7", agent, update=True, env=variables, instructions="New rules.", permissions="ask"
+        )
+        say("second-message", check=True)
+        assert model_got("first-message", "New rules.")
+
+        rejected = say("forbidden-word")
+        assert f"oah session fork {rejected['session_id']} --rewind" in rejected["error"]["message"]
+        assert say("harmless")["status"] == "failed"
+        session = fleet.client.fork_session(rejected["session_id"], rewind=True)
+
+        asked, call = [], program.call_shell("echo once >> log")
+        options = {"on_question": lose_the_worker_once, "recovery": {"strategy": "requeue_all"}}
+        say(model.plan(call, call, "Done."), check=True, **options)  # The plan repeats the call for the new worker.
+        assert (len(asked), fleet.client.download_file(session, "log")) == (2, b"once\n")
+        assert model_got("first-message", "second-message", "New rules.")
+
+        deploy(old=True)
+        ticket = KeyedSession("ticket-7")
+        assert say("after-the-rollback", check=True)["session_id"] == session["id"]
+        assert model_got("first-message", "New rules.", "after-the-rollback")
