@@ -142,14 +142,17 @@ def test_first_tool_call_of_a_long_trial_closes_the_breaker(site):
     assert site.result(other)["status"] == "completed"
 
 
-def test_refused_clones_wait_for_a_successful_trial(site):
+@pytest.mark.parametrize(
+    ("message", "kind"), [("Permission denied (publickey).", "repository_credential"), ("Oops", "repository_outage")]
+)
+def test_refused_clones_wait_for_a_successful_trial(site, message, kind):
     ssh = site.root / "bin/ssh"
     working = ssh.read_text()
-    ssh.write_text("#!/bin/sh\necho 'Permission denied (publickey).' >&2; exit 255")
+    ssh.write_text(f"#!/bin/sh\necho '{message}' >&2; exit 255")
     runs = queue(site, 5, {"recovery": {"strategy": "fail"}}, repository=site.repository())
     site.start_worker(settings=ONE_SLOT)
     held = await_held(site, runs)
-    assert find_problems(site.client)[0]["kind"] == "repository_credential"
+    assert find_problems(site.client)[0]["kind"] == kind
     start_trial(site)
     assert await_held(site, held) == runs[3:]
     ssh.write_text(working)

@@ -349,7 +349,7 @@ def test_filter_without_a_match_warns_only_about_an_unknown_name(command: str, o
     worker = eventually(lambda: json.loads(call("worker", "list", "--json").stdout)["items"])[0]
     words = (*command.split(), "--error-code", "unused", "--json", option)
     known = call(*words, worker[field])
-    mistyped = call(*words, "defualt")
+    mistyped = call(*words, "never-used")
     assert "warning" not in known.stderr
-    assert f"warning: unknown {option[2:]} 'defualt'" in mistyped.stderr
+    assert f"warning: unknown {option[2:]} 'never-used'" in mistyped.stderr
     assert (mistyped.exit_code, mistyped.stdout) == (0, known.stdout)
