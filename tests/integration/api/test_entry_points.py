@@ -205,6 +205,9 @@ def test_entry_point_stores_the_same_as_http(entry, entry_point):
             expected[0].update(parent_run_id=parent, actor=f"run:{parent}")
             if "allowed_hosts" in session:  # The parent has the same list.
                 expected[0]["options"]["inherited_hosts"] = True
+            if "cwd" in session:  # The parent has the same directory.
+                ancestor = {"id": entry.client.run(parent)["session_id"], "cwd": session["cwd"].value}
+                expected[0]["options"]["ancestors"] = [ancestor]
             expected[1].update(parent_run_id=parent, run_class="subagent", actor=f"run:{parent}")
         if entry_point is bus:
             expected = tuple(each | {"actor": "bus"} for each in expected)
