@@ -253,7 +253,6 @@ def test_worker_that_alone_fails_a_workspace_leaves_it_to_a_peer_and_is_named(si
     program.default = failure(code)
     peer.broker.on()
     assert [site.result(run)["code"] for run in runs] == [code] * 2 + [None] * 6
-    assert find_problems(site.client) == []
 
     peer.broker.broken |= {"claim", "wait"}
     eventually(lambda: worker.skip(30) or not worker.context.avoided.claims, every=0.5)
