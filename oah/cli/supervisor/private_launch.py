@@ -27,7 +27,7 @@ from oah.cli.supervisor.stack import EMBEDDED_URL, StackPlan, describe_exit
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import Unavailable
 from oah.runtime.credentials import credentials_path
-from oah.runtime.project_data import INSIDE, find_project, state_directory
+from oah.runtime.project_data import INSIDE, find_project
 
 if TYPE_CHECKING:
     from oah.cli.preloader.fork import ForkHandle
@@ -96,7 +96,8 @@ class ServerProcess:
             from oah.cli.preloader.title import PADDING
 
             arguments = ["--preload", PADDING]
-            env["XDG_STATE_HOME"] = str(state_directory().parent)  # The preloader's socket is there.
+            if "XDG_STATE_HOME" in os.environ:  # The preloader's socket is below it.
+                env["XDG_STATE_HOME"] = os.environ["XDG_STATE_HOME"]
         self._connection, theirs = socket.socketpair()
         with theirs:
             self._process = subprocess.Popen(
