@@ -25,6 +25,7 @@ from oah.cli.main import oah
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.home import Worktree
+from oah.files import locks
 from oah.runtime.project_data import projects_directory
 from oah.runtime.running_stack import publish_settings
 from oah.settings import Settings
@@ -275,3 +276,12 @@ def test_empty_git_directory_above_does_not_take_over_a_project(tmp_path, monkey
     monkeypatch.chdir(tmp_path / "shared/b")
     assert data_dir() != first
     assert list((tmp_path / "shared/.git").iterdir()) == []
+
+
+def test_down_fails_if_it_leaves_a_worker_running(project, monkeypatch):
+    monkeypatch.chdir(project)
+    lock = project / ".oah/workers/one/lock"
+    lock.parent.mkdir(parents=True)
+    with locks.locked(lock):
+        done = CliRunner().invoke(oah, ["down"], env={"OAH_DATA_DIR": str(project / ".oah")})
+    assert done.exit_code != 0 and "nothing was stopped" in done.stderr
