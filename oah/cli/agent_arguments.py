@@ -61,7 +61,17 @@ def parse_local_attachment(text: str) -> Attachment | LocalFile:
 
 def describe_large_file(path: Path) -> str:
     """Say why a file outside the current directory cannot be sent."""
-    return f"{path} exceeds {MAX_INLINE_BYTES} bytes; copy it into the agent's working directory"
+    return (
+        f"{path} exceeds {MAX_INLINE_BYTES} bytes, so only its path can be sent; "
+        "copy it into the agent's working directory, and run this command there"
+    )
+
+
+def rebase_attachment(file: Attachment, session_cwd: str | None) -> Attachment:
+    """Name a large file by its path in the session's `cwd`, if the command runs in a subdirectory of that."""
+    if "sha256" not in file or session_cwd is None or not Path.cwd().is_relative_to(session_cwd):
+        return file
+    return {**file, "name": (Path.cwd().relative_to(session_cwd) / file["name"]).as_posix()}
 
 
 def _digest(path: Path) -> str:

@@ -169,6 +169,12 @@ def test_provider_error_fails_the_run_and_keeps_the_process(harness: Bench) -> N
     assert (result.error_code, result.error_message, result.keep_warm) == ("provider_rate_limit", "Slow down", True)
 
 
+def test_missing_attachment_fails_the_run_and_keeps_the_process(harness: Bench) -> None:
+    result = harness.turn(harness.open("minimal"), "go", options={"attachments": [{"name": "big", "sha256": "0"}]})
+    assert (result.error_code, result.keep_warm) == ("input_rejected", True)
+    assert "upload it to the session first" in result.error_message
+
+
 @pytest.mark.parametrize("code", [0, 3])
 def test_exit_during_a_turn_is_a_failure(harness: Bench, code: int) -> None:
     result = harness.turn(harness.open("minimal"), script(["say", "half"], ["shell", "echo oops >&2"], ["exit", code]))

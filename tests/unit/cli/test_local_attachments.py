@@ -1,11 +1,12 @@
 """`oah exec --attach` with a large file outside the project."""
 
 import base64
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from oah.cli.agent_arguments import MAX_INLINE_BYTES, parse_local_attachment
+from oah.cli.agent_arguments import MAX_INLINE_BYTES, parse_attachment, parse_local_attachment, rebase_attachment
 from oah.cli.commands.start.exec_server import OtherServer, Service
 from oah.core.options import MAX_ATTACHMENT_BYTES
 from oah.errors import InvalidRequest
@@ -49,3 +50,9 @@ def test_file_is_refused_for_another_server_and_above_the_limit(screenshot):
         file.truncate(MAX_ATTACHMENT_BYTES + 1)
     with pytest.raises(ValueError, match="name it in the prompt"):
         attach(screenshot)
+
+
+@pytest.mark.parametrize(("cwd", "name"), [("", "project/big.log"), ("project", "big.log"), ("copy", "big.log")])
+def test_large_file_is_named_from_the_sessions_directory(screenshot, cwd, name):
+    Path("big.log").write_bytes(CONTENT)
+    assert rebase_attachment(parse_attachment("big.log"), str(screenshot.parent / cwd))["name"] == name

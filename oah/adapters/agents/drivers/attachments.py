@@ -31,9 +31,13 @@ def load_attachments(session: SessionFiles, request: TurnRequest) -> list[Attach
             name = attachment["name"] + (
                 "" if "data" in attachment else f" from the working directory {session.cwd.root}"
             )
-            raise AgentError(f"cannot attach {name}: {error.strerror}", code="input_rejected") from None
+            is_large = isinstance(error, FileNotFoundError) and "sha256" in attachment
+            advice = "; a large file is sent only as a path, so upload it to the session first" if is_large else ""
+            raise AgentError(f"cannot attach {name}: {error.strerror}{advice}", code="input_rejected") from None
         if sum(len(file.data) for file in files) > MAX_ATTACHMENT_BYTES:
-            raise AgentError(f"the attachments exceed {MAX_ATTACHMENT_BYTES} bytes", code="input_rejected")
+            raise AgentError(
+                f"with {attachment['name']}, the attachments exceed {MAX_ATTACHMENT_BYTES} bytes", code="input_rejected"
+            )
         if (expected := attachment.get("sha256")) and expected != hashlib.sha256(files[-1].data).hexdigest():
             reason = f"cannot attach {files[-1].path}: its content differs from the file that was given"
             raise AgentError(f"{reason}; upload that file to the session first", code="input_rejected")

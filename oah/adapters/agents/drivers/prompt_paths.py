@@ -13,9 +13,12 @@ from oah.core.dialogue.input import mentions
 from oah.core.dialogue.input.injection import sanitize_input
 
 ESCAPED_WARNING = (
-    "the text names a file with @, so OAH put a backslash before it; the agent can read the file with its own tool"
+    "OAH put a backslash before each @ that may name a file, so that the program does not read it unasked; "
+    "the agent can use its own tool, or you can attach the file"
 )
-UNCHECKED_WARNING = "the text names a file with @, which this program may have read without an approval or a deny rule"
+UNCHECKED_WARNING = (
+    "an @ in the text may name a file, which this program may have read without an approval or a deny rule"
+)
 IMAGE_WARNING = "a line ends with an image's path, which this program may have read without an approval or a deny rule"
 
 

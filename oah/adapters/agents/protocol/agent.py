@@ -269,10 +269,13 @@ class ProtocolAgent(CodingAgent):
             return self._skip_turn(TurnStatus.CANCELLED)
         if fault := _validate_input(request):
             return self._skip_turn(TurnStatus.FAILED, *fault)
+        try:
+            files = [] if request.continues else load_attachments(self.files, request)
+        except AgentError as error:  # The program has seen nothing, so it can take the next run.
+            return self._skip_turn(TurnStatus.FAILED, error.code, error.message)
         self._listener.stop()
         try:
             self.write_run_env(request.env)
-            files = [] if request.continues else load_attachments(self.files, request)
             self._stop_stray_turns()
             self.stray_turns.settle()
             if mode := self._mode.begin_turn(request.run_id):

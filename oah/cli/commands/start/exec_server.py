@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 import click
 
-from oah.cli.agent_arguments import LocalFile, describe_large_file
+from oah.cli.agent_arguments import LocalFile, describe_large_file, rebase_attachment
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.continuation import Conversations
 from oah.cli.commands.start.handover import build_handover
@@ -135,7 +135,7 @@ class ExecServer(ABC):
     def attach(self, file: Attachment | LocalFile, session: documents.Session, service: Service) -> Attachment:
         """Return a run's attachment. The user's own worker reads a local file where it is. Raises InvalidRequest."""
         if not isinstance(file, LocalFile):
-            return file
+            return rebase_attachment(file, session["cwd"])
         if not service.has_keys:
             raise InvalidRequest(describe_large_file(file.path))
         ExecRecords(self._data_dir).add_file(session["id"], file.sha256, file.path)

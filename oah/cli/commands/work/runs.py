@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from oah.cli.agent_arguments import rebase_attachment
 from oah.cli.arguments import (
     DURATION,
     file_option,
@@ -145,6 +146,9 @@ def submit(
         reject_session_options("--workspace", "--update", cause="a session ID; use --by-key")
     client = connection.client
     session = KeyedSession(session_id, workspace=workspace, update=update, **session_spec) if by_key else session_id
+    if any("sha256" in each for each in run_spec.get("attachments", ())):
+        cwd = session_spec.get("cwd") if by_key else client.session(session_id)["cwd"]
+        run_spec["attachments"] = [rebase_attachment(each, cwd) for each in run_spec["attachments"]]
     accepted = client.submit(session, read_input(text, file), **to_submit_arguments(run_spec), **omit_unset(**options))
     if not (wait or follow or wait_timeout is not None):
         if as_json:
