@@ -67,8 +67,10 @@ class Callbacks:
             answer = self._call(on_question, question)
             try:
                 self._send(answer, number)
-            except InvalidRequest:
+            except InvalidRequest as error:
                 if asked == MAX_ASKS:
+                    error.message = f"{error.message}; the last of {MAX_ASKS} answers was {str(answer)[:80]!r}"
+                    error.args = (error.message,)
                     raise
             else:
                 return

@@ -194,6 +194,22 @@ def test_update_of_a_busy_session_waits_for_its_run(shared_api, client, ticket):
     assert entry["data"]["env"] == {"from": [], "to": ["TOKEN"]}
 
 
+@pytest.mark.parametrize("change", [{"max_processes": 5}, {"env": {"STAGE": "test"}}])
+def test_change_that_a_queued_update_would_undo_is_refused(client, ticket, change):
+    run = client.submit(KeyedSession(ticket.key, "shell", update=True, max_processes=50), "x", delay=600)
+    with pytest.raises(Conflict, match=f"queued run {run['id']} .* would change {next(iter(change))} again"):
+        client.update_session(run["session_id"], **change)
+    assert client.update_session(run["session_id"], max_processes=50, title="Late order")["title"] == "Late order"
+    client.cancel(run["id"])
+    client.update_session(run["session_id"], **change)
+
+
+def test_key_in_place_of_an_id_gets_a_hint(client):
+    with pytest.raises(NotFound) as raised:
+        client.session("ticket-2")
+    assert "--session-key" in raised.value.hint
+
+
 @pytest.mark.parametrize("fields", [{"agent": "exec"}, {"pool": "far"}, {"cwd": "/srv"}])
 def test_update_refuses_a_fixed_field(client, ticket, fields):
     client.submit(ticket, "x")

@@ -13,7 +13,7 @@ from oah.adapters.sql.runs.session_audit import audit_session
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import SessionId
 from oah.core.options import PENDING_SETTINGS
-from oah.core.policy.sessions.settings import apply_columns, describe_for_audit
+from oah.core.policy.sessions.settings import apply_columns, describe_for_audit, list_undone_settings
 from oah.errors import Conflict
 from oah.ports.store.types import RunFence
 
@@ -41,6 +41,20 @@ def change_settings(
     audit_session(transaction, session_id, "session.changed", by=by, data=data)
     values = {"env": dict(after.env), "options": dict(after.options) or null()}
     transaction.connection.execute(update(sessions).filter_by(id=session_id).values(**values))
+
+
+def require_lasting_change(transaction: Transaction, session_id: SessionId, columns: Mapping[str, Any]) -> None:
+    """Raise `Conflict` (`session_busy`) if a queued run carries settings that would undo a change when it starts."""
+    changed = apply_columns(session_from_row(transaction.sessions[session_id]), columns)
+    queued = select(runs.c.id, runs.c.options).filter_by(session_id=session_id, status="queued")
+    for run in transaction.connection.execute(queued.where(runs.c.options.is_not(None))).all():
+        pending = (run.options or {}).get(PENDING_SETTINGS)
+        if pending and (undone := list_undone_settings(changed, columns, pending)):
+            raise Conflict(
+                f"the queued run {run.id} has its own settings, and would change {' and '.join(undone)} again",
+                code="session_busy",
+                hint="wait for that run, or cancel it",
+            )
 
 
 def apply_pending_settings(transaction: Transaction, fence: RunFence) -> bool:

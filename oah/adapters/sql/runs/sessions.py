@@ -20,7 +20,7 @@ from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.runs.session_audit import WORKSPACE_INDEX, audit_session, was_open
 from oah.adapters.sql.runs.session_keys import assign_key, locked_key, select_latest, select_submitted
-from oah.adapters.sql.runs.session_settings import apply_pending_settings, change_settings
+from oah.adapters.sql.runs.session_settings import apply_pending_settings, change_settings, require_lasting_change
 from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.sessions.session import HoldReason, Session, SessionState
@@ -221,6 +221,7 @@ class SessionRepository(Repository):
         with self._locked_session(session_id, workspace_id) as transaction:
             if settings:
                 is_busy = _is_busy(transaction, session_id, counts_queued=only_if_idle)
+                require_lasting_change(transaction, session_id, settings)
                 change_settings(transaction, session_id, settings, is_busy=is_busy, by=by)
             if values:
                 transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(**values))
@@ -397,7 +398,9 @@ def _get_session(connection: Connection, session_id: SessionId, workspace_id: Wo
 
 def _require_session(row: Any, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
     if row is None or (workspace_id is not None and row[WORKSPACE_INDEX] != workspace_id):
-        raise NotFound(f"session {session_id} not found")
+        may_be_key = not session_id.startswith("ses_")
+        hint = "if that is a session key, find its ID with `oah session list --session-key KEY`" if may_be_key else None
+        raise NotFound(f"session {session_id} not found", hint=hint)
     return session_from_row(row)
 
 

@@ -104,7 +104,11 @@ run.add_command(attach_run)
 @click.option("--idempotency-key", help="Key that makes a repeated submit return the original run.")
 @run_options()
 @click.option("--by-key", is_flag=True, help="Treat SESSION as your own key. Session options apply to a new key.")
-@click.option("--update", is_flag=True, help="With --by-key, give an open session these settings from this run on.")
+@click.option(
+    "--update",
+    is_flag=True,
+    help="With --by-key, give an open session these settings from this run on, and reset those that you omit.",
+)
 @session_options()
 @workspace_option
 @json_option
@@ -146,9 +150,7 @@ def submit(
         reject_session_options("--workspace", "--update", cause="a session ID; use --by-key")
     client = connection.client
     session = KeyedSession(session_id, workspace=workspace, update=update, **session_spec) if by_key else session_id
-    if any("sha256" in each for each in run_spec.get("attachments", ())):
-        cwd = session_spec.get("cwd") if by_key else client.session(session_id)["cwd"]
-        run_spec["attachments"] = [rebase_attachment(each, cwd) for each in run_spec["attachments"]]
+    _rebase_attachments(run_spec, client, session_id, session_spec if by_key else None)
     accepted = client.submit(session, read_input(text, file), **to_submit_arguments(run_spec), **omit_unset(**options))
     if not (wait or follow or wait_timeout is not None):
         if as_json:
@@ -169,6 +171,13 @@ def submit(
     elif not follow:
         write_text(_ensure_newline(str(result.get("output") or "")))
     ctx.exit(_report_outcome(ended))
+
+
+def _rebase_attachments(run_spec: Spec, client: Client, session_id: str, keyed_spec: Spec | None) -> None:
+    """Name each large attachment by its path in the session's `cwd`. A keyed request states that directory itself."""
+    if any("sha256" in each for each in run_spec.get("attachments", ())):
+        cwd = client.session(session_id)["cwd"] if keyed_spec is None else keyed_spec.get("cwd")
+        run_spec["attachments"] = [rebase_attachment(each, cwd) for each in run_spec["attachments"]]
 
 
 def _ensure_newline(text: str) -> str:

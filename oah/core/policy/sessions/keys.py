@@ -113,7 +113,7 @@ def advise_rewind(error: RunError, session: Session) -> RunError:
         "if the provider rejects this prompt, later runs fail too until you drop it with "
         f'`oah session fork {session.id} --rewind` or `fork_session("{session.id}", rewind=True)`'
     )
-    return replace(error, message=f"{error.message}; {advice}")
+    return replace(error, message=f"{error.message.rstrip('.')}; {advice}")
 
 
 def list_unapplied_fields(spec: SessionSpec, session: Session) -> list[str]:

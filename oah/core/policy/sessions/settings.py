@@ -46,6 +46,13 @@ def apply_columns(session: Session, columns: Mapping[str, Any]) -> Session:
     return replace(session, env=columns.get("env", session.env), options=cast(SessionOptions, options))
 
 
+def list_undone_settings(changed: Session, columns: Mapping[str, Any], later: Mapping[str, Any]) -> list[str]:
+    """Return the settings that an update has given to a session, and that a later update would change again."""
+    after = apply_columns(changed, later)
+    names = [name for name in columns.get("options", {}) if changed.options.get(name) != after.options.get(name)]
+    return [*names, "env"] if "env" in columns and dict(changed.env) != dict(after.env) else names
+
+
 def describe_for_audit(name: str, value: Any) -> Any:
     """Return a setting's value without the parts that may be secret or long."""
     if value is None:
