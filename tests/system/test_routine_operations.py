@@ -190,7 +190,7 @@ def test_doctor_names_the_failing_stage(short_tmp, start_fleet):
         assert "bus_broker" not in findings
         redis.config_set("maxmemory", 1)
         run = fleet.client.submit(fleet.client.create_session("shell"), "true")
-        assert re.match("error: .*redis", doctor(short_tmp, **settings)["ready"])
+        assert re.match("error: .*[Rr]edis", doctor(short_tmp, **settings)["ready"])
         assert fleet.client.run(run)["wait_reason"]["code"] == "broker_away"
         redis.config_set("maxmemory", 0)
         redis.execute_command("ACL", "SETUSER", "oah", "resetkeys", "~oah:*", "~rq:*")
