@@ -64,12 +64,14 @@ def fork_server(stdin: int, env: Mapping[str, str]) -> ForkHandle | None:
         return None
 
 
-def stop_preloader() -> None:
-    """Kill the preloader, even a hung one. It has nothing to save, and its forks keep running."""
+def stop_preloader() -> bool:
+    """Kill the preloader, even a hung one, and return whether there was one. Its forks keep running."""
     with suppress(OSError), _connect() as connection:
         if pid := find_peer(connection):
             os.kill(pid, signal.SIGKILL)
         (preloader_directory() / SOCKET_FILE).unlink()
+        return bool(pid)
+    return False
 
 
 def _connect() -> socket.socket:

@@ -26,7 +26,8 @@ def down(connection: Connection, /) -> None:
     data_dir = find_private_data_dir()
     announce = partial(click.echo, err=True)
     stopped = [stop_servers(each, announce) for each in dict.fromkeys((connection.data_dir, data_dir))]
-    stop_preloader()
+    if stop_preloader():
+        announce("stopped the preloader")
     if not any(stopped):
         if has_workers(connection.data_dir):
             raise Conflict(
