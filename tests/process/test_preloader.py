@@ -173,7 +173,7 @@ def test_stale_and_hung_preloader_is_replaced_and_a_killed_one_harms_no_server(l
     eventually(lambda: not stale.is_running() or stale.status() == psutil.STATUS_ZOMBIE)
     assert ask(laptop) == "forked"
 
-    laptop.oah("down")
+    assert "stopped the preloader" in laptop.run("down").stderr
     assert find_preloader(laptop) is None
     laptop.repository = laptop.home / "second"
     assert type_as(laptop, "dan")["output"].strip() == "is-dan-in-second"

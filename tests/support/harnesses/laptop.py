@@ -63,12 +63,15 @@ class Laptop:
         return shown
 
     def oah(self, *arguments):
+        return self.run(*arguments).stdout
+
+    def run(self, *arguments):
         command = [Path(sys.executable).with_name("oah"), *arguments]
         done = subprocess.run(
             command, cwd=self.repository, env=self.env, input="", capture_output=True, text=True, timeout=200
         )
         assert done.returncode == 0, done.stderr
-        return done.stdout
+        return done
 
     def processes(self):
         """Return the command lines of the processes that work below the home."""
