@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import signal
 import threading
+import time
 from typing import TYPE_CHECKING
 
 import click
@@ -45,11 +46,13 @@ class LogOutput:
 
 
 class InterruptCounter:
-    """Count SIGINT and SIGTERM signals and wake the supervisor loop."""
+    """Count SIGINT and SIGTERM signals for a supervisor loop that polls.
+
+    The handler must take no lock, because it runs in the main thread, which may already hold that lock.
+    """
 
     def __init__(self) -> None:
         self.count = 0
-        self._signalled = threading.Event()
 
     def install(self) -> None:
         """Install the signal handlers. Must be called from the main thread."""
@@ -58,11 +61,11 @@ class InterruptCounter:
 
     def _handle_signal(self, _number: int, _frame: FrameType | None) -> None:
         self.count += 1
-        self._signalled.set()
 
     def wait(self, seconds: float) -> None:
-        """Wait up to `seconds`, returning early once a signal has arrived."""
-        self._signalled.wait(seconds)
+        """Sleep for one polling interval, unless a signal has already arrived."""
+        if not self.count:
+            time.sleep(seconds)
 
 
 def report_child_exit(child_exit: ChildExit, lines: LogOutput) -> None:
