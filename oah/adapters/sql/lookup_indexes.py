@@ -12,6 +12,7 @@ from typing import Any
 from sqlalchemy import Connection, Select, select
 
 HAS_FILE_WARNINGS = """CAST(home AS TEXT) LIKE '%"warnings":%'"""
+HAS_LABELS = "labels <> '{}'"
 ID_SUFFIX_LENGTH = 4
 """The length of the shortest abbreviation of an ID."""
 CWD_SUFFIX_LENGTH = 200
@@ -21,6 +22,8 @@ LOOKUP_INDEXES = {
     "ix_sessions_watched": "sessions (workspace_id, created_at) WHERE labels ? 'oah.repository'",
     "ix_sessions_file_warnings": f"sessions (workspace_id, created_at) WHERE {HAS_FILE_WARNINGS}",
     "ix_sessions_cwd": f"sessions (right(cwd, {CWD_SUFFIX_LENGTH})) WHERE cwd IS NOT NULL",
+    # Without `fastupdate`, a lookup has no list of pending entries to scan.
+    "ix_sessions_labels": f"sessions USING gin (labels) WITH (fastupdate = off) WHERE {HAS_LABELS}",
     "ix_sessions_id_suffix": f"sessions (right(id, {ID_SUFFIX_LENGTH}))",
     "ix_runs_id_suffix": f"runs (right(id, {ID_SUFFIX_LENGTH}))",
 }

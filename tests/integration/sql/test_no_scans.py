@@ -32,8 +32,13 @@ FILTERS = (
     "runs?status=waiting_tool&actor=user:1",
     "runs?status=failed,timed_out",
     "runs?recovery_state=quarantined",
+    "sessions?label=ticket=7",
+    "sessions?label=ticket=7&workspace=ws1",
+    "sessions?label=ticket&label=unused",
+    "runs?label=ticket=7&workspace=ws1",
+    "runs?label=ticket=unused&agent=shell",
 )
-"""The filters that the console and the CLI send by themselves."""
+"""The filters that the console and the CLI send by themselves, and those with which a program finds its sessions."""
 KNOWN_SCANS = {
     "/v1/queue": "It counts the finished runs, and reuses a slow count.",
 }

@@ -6,9 +6,22 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from sqlalchemy import Column, ColumnElement, Connection, Select, Table, Text, exists, func, literal, select
+from sqlalchemy import (
+    Column,
+    ColumnElement,
+    Connection,
+    Select,
+    Table,
+    Text,
+    exists,
+    func,
+    literal,
+    literal_column,
+    select,
+)
+from sqlalchemy.dialects.postgresql import JSONB
 
-from oah.adapters.sql.lookup_indexes import CWD_SUFFIX_LENGTH, read_first_matches
+from oah.adapters.sql.lookup_indexes import CWD_SUFFIX_LENGTH, HAS_LABELS, read_first_matches
 from oah.adapters.sql.schema.expressions import LAST_WORKER
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import WorkspaceId
@@ -51,7 +64,7 @@ def list_conditions(
 
     The workspace and the caller's `others` conditions limit the rows that a search reads.
     """
-    conditions = _match_session(connection, table, where)
+    conditions = _match_session(connection, table, where, workspace_id)
     if where.actor is not None:
         conditions.append(table.c.actor == where.actor)
     if where.worker is not None:
@@ -65,27 +78,38 @@ def list_conditions(
     return conditions
 
 
-def _match_session(connection: Connection, table: Table, where: ListFilter) -> list[ColumnElement[bool]]:
-    conditions = [_has_label(connection, key, value) for key, value in where.labels]
+def _match_session(
+    connection: Connection, table: Table, where: ListFilter, workspace_id: WorkspaceId | None
+) -> list[ColumnElement[bool]]:
+    indexed = [_has_label(connection, key, value) for key, value in where.labels]
+    if where.cwd is not None:
+        indexed.append(_has_cwd(connection, where.cwd))
+    few = _find_few_sessions(connection, indexed, workspace_id, by_label=bool(where.labels))
+    conditions = indexed if few is None else []
     if where.agent is not None:
         conditions.append(sessions.c.agent == where.agent)
     if where.pool is not None:
         conditions.append(sessions.c.pool == where.pool)
-    in_directory = None if where.cwd is None else _find_few_sessions(connection, where.cwd)
-    if where.cwd is not None and in_directory is None:
-        conditions.append(_has_cwd(connection, where.cwd))
     if conditions and table is not sessions:
         conditions = [exists().where(sessions.c.id == table.c.session_id, *conditions)]
-    if in_directory is not None:
-        conditions.append((sessions.c.id if table is sessions else runs.c.session_id).in_(in_directory))
+    if few is not None:
+        conditions.append((sessions.c.id if table is sessions else runs.c.session_id).in_(few))
     return conditions
 
 
-def _find_few_sessions(connection: Connection, cwd: str) -> list[str] | None:
-    """Return the sessions of a directory, or None if it has over `RARE_MATCHES`. On SQLite, return None."""
-    if connection.dialect.name != "postgresql":
+def _find_few_sessions(
+    connection: Connection, indexed: Sequence[ColumnElement[bool]], workspace_id: WorkspaceId | None, *, by_label: bool
+) -> list[str] | None:
+    """Look sessions up by their labels or directory. Return None for over `RARE_MATCHES`, and on SQLite."""
+    if not indexed or connection.dialect.name != "postgresql":
         return None
-    found = read_first_matches(connection, select(sessions.c.id).where(_has_cwd(connection, cwd)), RARE_MATCHES + 1)
+    query = select(sessions.c.id).where(*indexed)
+    if by_label:
+        query = query.where(literal_column(HAS_LABELS))
+    if workspace_id is not None:
+        # No index serves this comparison, so the planner cannot read all of the workspace's sessions instead.
+        query = query.where(sessions.c.workspace_id.is_not_distinct_from(workspace_id))
+    found = read_first_matches(connection, query, RARE_MATCHES + 1)
     return found if len(found) <= RARE_MATCHES else None
 
 
@@ -147,8 +171,8 @@ def _has_text(
 
 def _has_label(connection: Connection, key: str, value: str | None) -> ColumnElement[bool]:
     if connection.dialect.name == "postgresql":
-        has_key = sessions.c.labels.bool_op("?")(literal(key, Text))
-        return has_key if value is None else has_key & (func.jsonb_extract_path_text(sessions.c.labels, key) == value)
+        has_key = sessions.c.labels.bool_op("?")(literal(key, Text))  # A partial index can need it beside the value.
+        return has_key if value is None else has_key & sessions.c.labels.bool_op("@>")(literal({key: value}, JSONB))
     # A JSON path would be shorter, but SQLite's paths cannot express every key.
     label = func.json_each(sessions.c.labels).table_valued("key", "value")
     found = exists().select_from(label).where(label.c.key == key)
