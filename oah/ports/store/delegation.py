@@ -36,6 +36,10 @@ class DelegationStore(Protocol):
         """List a lead's children by name. A key's closed children are left out."""
         ...
 
+    def has_busy_child(self, workspace_id: WorkspaceId, lead: str) -> bool:
+        """Return whether an open child works, or waits for a message. It loads no child, so a poll can use it."""
+        ...
+
     def find_task(self, child: SessionId, task: str, parent: RunId | None) -> Run | None:
         """Return the child's latest run with this input and parent."""
         ...

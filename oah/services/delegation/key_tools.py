@@ -70,14 +70,16 @@ class KeyTools(Tools):
 
     def _wait(self, child: Child | None) -> str | Pending:
         # A child that finishes after its state was read is found by the next call.
-        children = self._list_children() if child is None else [child]
-        result = self._store.delegation.take_result(self._workspace_id, self._lead, name=child.name if child else None)
+        store = self._store.delegation
+        is_busy = child.state.is_busy if child else store.has_busy_child(self._workspace_id, self._lead)
+        result = store.take_result(self._workspace_id, self._lead, name=child.name if child else None)
         if result is not None:
             return result
         if child is not None and child.run is not None and child.state is ChildState.IDLE:
             return self._describe_again(child.name, child.run)
-        if any(each.state in (ChildState.WORKING, ChildState.WAITING) for each in children):
+        if is_busy:
             return Pending()
+        children = self._list_children() if child is None else [child]
         asking = (
             f"{each.name} needs a person's answer, in OAH's console or with: oah run input {each.run.id} ANSWER"
             for each in children

@@ -86,6 +86,13 @@ class DelegationRepository(Repository):
                     children.append(child)
         return children
 
+    def has_busy_child(self, workspace_id: WorkspaceId, lead: str) -> bool:
+        """See `DelegationStore`."""
+        children = select_children(workspace_id, lead).where(_IS_OPEN).order_by(None).subquery()
+        busy = children.c.activity.in_([state.value for state in ChildState if state.is_busy])
+        with self._database.read() as connection:
+            return bool(connection.scalar(select(exists().where(busy))))
+
     def find_task(self, child: SessionId, task: str, parent: RunId | None) -> Run | None:
         """See `DelegationStore`."""
         same = select(runs.c.id).filter_by(session_id=child, input=task, parent_run_id=parent)

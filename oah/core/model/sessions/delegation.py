@@ -58,6 +58,11 @@ class ChildState(StrEnum):
     """It waits for a message."""
     IDLE = "idle"
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a result can arrive without a person's help."""
+        return self in (ChildState.WORKING, ChildState.WAITING)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Child:
