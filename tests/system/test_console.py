@@ -15,7 +15,8 @@ from oah.client import Client
 from tests.support import eventually
 from tests.support.agents.scripted_agent import ASK
 from tests.support.harnesses.console import DESKTOP, PHONE, check_accessibility, chromium, console_fleet, install_axe
-from tests.support.harnesses.delegation import Player, start_lead
+from tests.support.harnesses.delegation import AGENT, Player, start_lead, start_worker
+from tests.support.mocks.provider import scripted_provider
 from tests.support.samples.git_repos import create_repository
 from tests.support.samples.quarantine import quarantine
 
@@ -623,3 +624,20 @@ def test_leads_page_shows_its_children_their_messages_and_their_questions(page, 
     button(children, "Yes").click()
     Player(site).end(script="echo new > file")
     expect(children).to_contain_text("1 file not applied")
+
+
+def test_leads_page_shows_the_childrens_calls_and_all_usage_under_its_limit(page, site):
+    with scripted_provider() as provider:
+        start_worker(site)
+        env = {"ANTHROPIC_API_KEY": "dummy-key", "ANTHROPIC_BASE_URL": provider.url}
+        site.open_session(AGENT, delegate_to=[AGENT], env=env)
+        site.submit(max_tokens=900)
+        lead = Player(site)
+        child = lead.delegate()
+        child.shell("true")
+        assert [lead.turn.call_model(), child.turn.call_model()] == [200, 200]
+        url = site.command_env["OAH_API_URL"]
+        sign_in(page, SimpleNamespace(url=url), site.command_env["OAH_API_KEY"])
+        page.goto(f"{url}/console/#/sessions/{site.session}")
+        expect(page.locator("section", has_text="Children")).to_contain_text("BashCompleted")
+        expect(page.get_by_role("main")).to_contain_text("run limit, with children: 30 of 900 tokens")

@@ -75,6 +75,13 @@ async function loadEntries(run) {
   return interleave(steps, entries, output ?? "");
 }
 
+/** Poll a run's calls. A stream for each of a lead's children would use up the browser's connections. */
+export function PolledCalls(/** @type {Props} */ { id, live }) {
+  const steps = useApi(`runs/${id}/steps`, {}, live ? undefined : 0).data?.items ?? [];
+  const attempt = steps.at(-1)?.attempt;
+  return html`<${Entries} entries=${steps.filter((step) => isVisible(step) && step.attempt === attempt)} />`;
+}
+
 export function PastActivity(/** @type {Props} */ { run }) {
   const entries = useResource(`${run.id} ${run.ended_at}`, () => loadEntries(run), 0).data ?? [];
   return html`<${Entries} entries=${entries} markdown />`;

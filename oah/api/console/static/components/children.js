@@ -3,6 +3,7 @@ import { actorName, cost, count, tokens } from "../lib/format.js";
 import { useApi } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { href } from "../lib/router.js";
+import { PolledCalls } from "./activity.js";
 import { Badge, Card } from "./basics.js";
 import { Question } from "./question.js";
 
@@ -29,6 +30,7 @@ function Child(/** @type {{child: Doc<"Child">}} */ { child }) {
       <div class="row"><a href=${href(`sessions/${child.session_id}`)}>${child.name}</a><${Badge} state=${state} /></div>
       <small>${facts.filter(Boolean).join(" · ")}</small>
     </div>
+    ${child.run_id && html`<${PolledCalls} id=${child.run_id} live=${child.state !== "idle"} />`}
     ${child.state === "asking" && html`<${Question} id=${child.run_id} />`}`;
 }
 

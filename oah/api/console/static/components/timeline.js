@@ -9,7 +9,7 @@ const PAGE = 200;
 
 export function describeStep(/** @type {{input?: any}} */ { input }) {
   const path = typeof input?.file_path === "string" && shortenPath(input.file_path);
-  return [input?.command, input?.cmd, path, input].find((value) => typeof value === "string");
+  return [input?.command, input?.cmd, path, input?.name, input?.to, input].find((value) => typeof value === "string");
 }
 
 /**

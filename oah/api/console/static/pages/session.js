@@ -21,7 +21,7 @@ import { Diff, useView, ViewToggle } from "../components/diff.js";
 import { PromptBox } from "../components/prompt-box.js";
 import { SessionFiles } from "../components/session-files.js";
 import { WorkspaceSwitch } from "../components/workspace-switch.js";
-import { post, remove } from "../lib/api.js";
+import { get, post, remove } from "../lib/api.js";
 import { useActorName } from "../lib/actors.js";
 import { can, workspaceName } from "../lib/auth.js";
 import {
@@ -32,10 +32,11 @@ import {
   sessionState,
   sessionTitle,
   shortId,
+  sum,
   tokens,
   words,
 } from "../lib/format.js";
-import { useAction, useApi } from "../lib/hooks.js";
+import { useAction, useApi, useResource } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { href, withQuery } from "../lib/router.js";
 import { isAutomaticReview, listForgeLinks, reviewName } from "../lib/watched.js";
@@ -114,14 +115,39 @@ function Details(/** @type {Props} */ { session }) {
   return html`<${Card} padded><${Facts} items=${facts} /><//>`;
 }
 
-/** Show the session's cost, the limit of its last run, and the workspace's budget. */
+/** Return the usage of all descendants of a run. It counts against the run's limit. */
+async function listChildUsage(parent) {
+  const usages = [];
+  let cursor;
+  do {
+    const page = await get("runs", { parent, cursor });
+    for (const child of page.items) usages.push(child.usage, ...(await listChildUsage(child.id)));
+    cursor = page.next_cursor;
+  } while (cursor);
+  return usages;
+}
+
+/** Describe how much of its limits a run has used, together with its children. */
+function useLimits(run) {
+  const isLimited = run?.max_cost_usd != null || run?.max_tokens != null;
+  const children = useResource(`${run?.id} ${isLimited}`, () => (isLimited ? listChildUsage(run.id) : null)).data;
+  if (!children) return [];
+  const used = (field) => sum([run.usage, ...children], (usage) => usage[field]);
+  const label = children.length ? "run limit, with children" : "run limit";
+  return [
+    run.max_cost_usd != null && `${label}: ${dollars(used("cost_usd"))} of ${dollars(run.max_cost_usd)}`,
+    run.max_tokens != null &&
+      `${label}: ${compact(used("input_tokens") + used("output_tokens"))} of ${compact(run.max_tokens)} tokens`,
+  ];
+}
+
+/** Show the session's cost, the limits of its last run, and the workspace's budget. */
 function Spending(/** @type {Props} */ { session: { usage, workspace_id }, latest: [run] }) {
   const budget = useApi(`workspaces/${workspace_id}/usage`, {}, 30_000).data?.budget;
   const parts = [
     usage.cost_usd != null && cost(usage),
     usage.output_tokens != null && `${tokens(usage)} tokens`,
-    run?.max_cost_usd != null && `run limit: ${dollars(run.max_cost_usd)}`,
-    run?.max_tokens != null && `run limit: ${compact(run.max_tokens)} tokens`,
+    ...useLimits(run),
     budget?.max_cost_usd != null &&
       `workspace budget: ${dollars(budget.used.cost_usd ?? 0)} of ${dollars(budget.max_cost_usd)}`,
     budget?.max_tokens != null && `workspace budget: ${tokens(budget.used)} of ${compact(budget.max_tokens)} tokens`,
