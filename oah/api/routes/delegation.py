@@ -18,7 +18,7 @@ from oah.api.auth import Caller, Principal, needs_scope, needs_scope_or_parent, 
 from oah.api.dependencies.mailbox_access import WorkspaceParam, resolve_caller_workspace
 from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.mcp import INVALID_PARAMS, VERSION_HEADER, Reply, choose_revision
+from oah.api.schemas.mcp import INVALID_PARAMS, VERSION_HEADER, Reply, choose_revision, read_conversation
 from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response, page_response
 from oah.api.schemas.results import usage_document
@@ -26,6 +26,7 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.sessions.delegation import Child
+from oah.core.policy.delegation.conversations import Conversation
 from oah.core.policy.delegation.tools import Tool
 from oah.core.specs.base import Body
 from oah.errors import RequestError
@@ -90,7 +91,7 @@ async def serve_mcp(
         return _respond(body, revision)
     if body.id is None:
         return PlainTextResponse(status_code=202)
-    tools = await run_in_threadpool(_open_tools, state, caller, workspace, key)
+    tools = await run_in_threadpool(_open_tools, state, caller, workspace, key, read_conversation(params))
     if body.method != "tools/call":
         return _respond(body, revision.describe_server(body.method, params, tools.offer))
     tool = next((each for each in tools.offer.tools if each.name == params.get("name")), None)
@@ -136,7 +137,9 @@ async def _call_tool(
     return result
 
 
-def _open_tools(state: ApiState, caller: Principal, workspace: str | None, key: str | None) -> Tools:
+def _open_tools(
+    state: ApiState, caller: Principal, workspace: str | None, key: str | None, conversation: Conversation
+) -> Tools:
     context = state.context
     services = ToolServices(
         store=context.store,
@@ -154,7 +157,7 @@ def _open_tools(state: ApiState, caller: Principal, workspace: str | None, key: 
     call = hashlib.sha256(repr(scope).encode()).hexdigest()[:32]
     if caller.fence is not None:
         return SessionTools(services, call, get_run_lineage(state, caller.fence))
-    return KeyTools(services, call, resolve_caller_workspace(state, caller, workspace), caller.actor)
+    return KeyTools(services, call, resolve_caller_workspace(state, caller, workspace), caller.actor, conversation)
 
 
 @router.get("/sessions/{session_id}/children", **returns_page(documents.Child), **needs_scope(Scope.READ))

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from oah.core.model.sessions.delegation import SERVER_NAME
-from oah.core.policy.delegation.tools import Offer
+from oah.core.policy.delegation.conversations import Conversation
+from oah.core.policy.delegation.tools import CONVERSATION, Offer
 
 VERSION_HEADER = "mcp-protocol-version"
 _STATELESS = "2026-07-28"
@@ -77,6 +78,12 @@ class Revision:
     @property
     def _server(self) -> dict[str, str]:
         return {"name": SERVER_NAME, "version": self.server_version}
+
+
+def read_conversation(params: Mapping[str, Any]) -> Conversation:
+    """Return the conversation of a tool call. Codex names its thread, and other programs leave that to the model."""
+    places = ((params.get("_meta"), "threadId"), (params.get("arguments"), CONVERSATION))
+    return Conversation.identify(*(fields.get(name) for fields, name in places if isinstance(fields, dict)))
 
 
 def choose_revision(

@@ -36,16 +36,28 @@ class DelegationStore(Protocol):
         """List a lead's children by name. A key's closed children are left out."""
         ...
 
-    def has_busy_child(self, workspace_id: WorkspaceId, lead: str) -> bool:
-        """Return whether an open child works, or waits for a message. It loads no child, so a poll can use it."""
+    def list_names(self, workspace_id: WorkspaceId, lead: str) -> list[str]:
+        """List the names of a lead's open children, without loading them."""
+        ...
+
+    def has_busy_child(self, workspace_id: WorkspaceId, lead: str, *, suffix: str = "") -> bool:
+        """Return whether an open child works, or waits for a message. It loads no child, so a poll can use it.
+
+        Only the children of the `Conversation` with this `suffix` count.
+        """
         ...
 
     def find_task(self, child: SessionId, task: str, parent: RunId | None) -> Run | None:
         """Return the child's latest run with this input and parent."""
         ...
 
-    def take_result(self, workspace_id: WorkspaceId, lead: str, *, name: str | None = None) -> str | None:
-        """Describe the oldest result that a key has not got yet, of one child or of any, and mark it as reported."""
+    def take_result(
+        self, workspace_id: WorkspaceId, lead: str, *, name: str | None = None, suffix: str = ""
+    ) -> str | None:
+        """Describe the oldest result that a key has not got yet, and mark it as reported.
+
+        It comes from the named child, or else from any child of the `Conversation` with this `suffix`.
+        """
         ...
 
     def is_reported(self, run: Run) -> bool:

@@ -8,9 +8,10 @@ from typing import Any
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.messaging.message import Sender
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.delegation import Child, ChildState
+from oah.core.model.sessions.delegation import EVERYONE, Child, ChildState
 from oah.core.policy.delegation import texts
-from oah.core.policy.delegation.tools import OFFER_TO_KEY, Offer
+from oah.core.policy.delegation.conversations import Conversation, strip_tag
+from oah.core.policy.delegation.tools import CONVERSATION, OFFER_TO_KEY, Offer, require_name
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, InvalidRequest
@@ -23,13 +24,35 @@ from oah.services.runs.diffs import read_session_diff
 class KeyTools(Tools):
     """A child is an ordinary session with the workspace's defaults, except that it does not publish."""
 
-    def __init__(self, services: ToolServices, call: str, workspace_id: WorkspaceId, actor: str) -> None:
+    def __init__(
+        self, services: ToolServices, call: str, workspace_id: WorkspaceId, actor: str, conversation: Conversation
+    ) -> None:
         super().__init__(services, call, workspace_id, actor, Sender(by=actor))
+        self._conversation = conversation
 
     @property
     def offer(self) -> Offer:
         """See `Tools`."""
         return OFFER_TO_KEY
+
+    def run(self, tool: str, arguments: Mapping[str, str]) -> str | Pending:
+        """See `Tools`. Except in `delegate`, a name also finds another conversation's child if it is unambiguous."""
+        given = {key: value for key, value in arguments.items() if key != CONVERSATION}
+        for key in given.keys() & {"name", "to"}:
+            if tool != "delegate" and given[key] != EVERYONE:
+                given[key] = self._conversation.resolve(given[key], self._list_names())
+        return super().run(tool, given)
+
+    def _list_names(self) -> list[str]:
+        return self._store.delegation.list_names(self._workspace_id, self._lead)
+
+    def _is_own(self, name: str) -> bool:
+        return self._conversation.owns(name)
+
+    def _choose_name(self, name: str) -> str:
+        if name not in self._list_names():
+            require_name(name)
+        return self._conversation.qualify(name)
 
     def _start(self, name: str, task: str, settings: Mapping[str, str]) -> str:
         services = self._services
@@ -37,7 +60,7 @@ class KeyTools(Tools):
             self._store,
             services.clock,
             services.ids,
-            _build_spec(name, settings),
+            _build_spec(strip_tag(name), settings),
             workspace_id=self._workspace_id,
             agents=services.agents,
             rules=services.rules,
@@ -71,10 +94,14 @@ class KeyTools(Tools):
     def _wait(self, child: Child | None) -> str | Pending:
         # A child that finishes after its state was read is found by the next call.
         store = self._store.delegation
-        is_busy = child.state.is_busy if child else store.has_busy_child(self._workspace_id, self._lead)
-        result = store.take_result(self._workspace_id, self._lead, name=child.name if child else None)
-        if result is not None:
-            return result
+        suffix = self._conversation.suffix
+        is_busy = child.state.is_busy if child else store.has_busy_child(self._workspace_id, self._lead, suffix=suffix)
+        if child is None or self._is_own(child.name):  # Another conversation's result must stay unreported.
+            result = store.take_result(
+                self._workspace_id, self._lead, name=child.name if child else None, suffix=suffix
+            )
+            if result is not None:
+                return result
         if child is not None and child.run is not None and child.state is ChildState.IDLE:
             return self._describe_again(child.name, child.run)
         if is_busy:
@@ -83,7 +110,7 @@ class KeyTools(Tools):
         asking = (
             f"{each.name} needs a person's answer, in OAH's console or with: oah run input {each.run.id} ANSWER"
             for each in children
-            if each.state is ChildState.ASKING and each.run is not None
+            if each.state is ChildState.ASKING and each.run is not None and (child or self._is_own(each.name))
         )
         return "\n".join(asking) or texts.describe_no_work([each.name for each in children if each.run is not None])
 

@@ -88,7 +88,7 @@ class Tools(ABC):
         return result
 
     def _delegate(self, name: str, task: str, **settings: str) -> str | Pending:
-        require_name(name)
+        name = self._choose_name(name)
         for child in self._list_children(name):
             if settings.get("agent", child.session.lane.profile) != child.session.lane.profile:
                 raise Conflict(f"{name} uses the agent {child.session.lane.profile}", hint="choose another name")
@@ -98,11 +98,18 @@ class Tools(ABC):
             return self._continue(child, task, earlier, settings)
         return self._start(name, task, settings)
 
+    def _choose_name(self, name: str) -> str:
+        """Return the stored name of the child that gets a task."""
+        require_name(name)
+        return name
+
     def _send(self, to: str, text: str) -> str:
         recipients = self._list_recipients()
         if not recipients or to not in (*recipients, EVERYONE):
             raise NotFound(f"no other agent is named {to[:50]!r}", hint=f"known: {', '.join(recipients) or 'none'}")
-        names = list(recipients) if to == EVERYONE else [to]
+        names = [name for name in recipients if self._is_own(name)] if to == EVERYONE else [to]
+        if not names:
+            raise NotFound("this conversation has no children", hint=f"known: {', '.join(recipients)}")
         failures = {name: error for name in names if (error := self._try_sending(name, recipients[name], text))}
         if len(failures) == len(names):
             raise failures[names[0]]
@@ -166,6 +173,10 @@ class Tools(ABC):
 
     def _list_children(self, name: str | None = None) -> list[Child]:
         return self._store.delegation.list_children(self._workspace_id, self._lead, name=name)
+
+    def _is_own(self, name: str) -> bool:
+        """Return whether the agent with this name belongs to the caller's conversation."""
+        return True
 
     def _list_recipients(self) -> dict[str, SessionId]:
         return {child.name: child.session.id for child in self._list_children()}

@@ -11,7 +11,7 @@ from sqlalchemy import delete, exists, or_, select, update
 from oah.adapters.sql.columns import MICROSECOND, age_us, now
 from oah.adapters.sql.db.text import sanitize_json
 from oah.adapters.sql.db.transaction import Repository, Transaction
-from oah.adapters.sql.delegation.queries import is_child_of, list_unreported_runs, select_children
+from oah.adapters.sql.delegation.queries import is_child_of, is_named, list_unreported_runs, select_children
 from oah.adapters.sql.git_repositories import read_last_session_diff
 from oah.adapters.sql.messaging.relations import find_session
 from oah.adapters.sql.messaging.wakes import ACTIVE
@@ -86,9 +86,15 @@ class DelegationRepository(Repository):
                     children.append(child)
         return children
 
-    def has_busy_child(self, workspace_id: WorkspaceId, lead: str) -> bool:
+    def list_names(self, workspace_id: WorkspaceId, lead: str) -> list[str]:
         """See `DelegationStore`."""
-        children = select_children(workspace_id, lead).where(_IS_OPEN).order_by(None).subquery()
+        names = select(delegations.c.name).join(sessions, sessions.c.id == delegations.c.session_id)
+        with self._database.read() as connection:
+            return sorted(connection.scalars(names.where(is_child_of(workspace_id, lead), _IS_OPEN)))
+
+    def has_busy_child(self, workspace_id: WorkspaceId, lead: str, *, suffix: str = "") -> bool:
+        """See `DelegationStore`."""
+        children = select_children(workspace_id, lead).where(_IS_OPEN, is_named(None, suffix)).order_by(None).subquery()
         busy = children.c.activity.in_([state.value for state in ChildState if state.is_busy])
         with self._database.read() as connection:
             return bool(connection.scalar(select(exists().where(busy))))
@@ -101,13 +107,16 @@ class DelegationRepository(Repository):
         with self._database.lookup() as sql:
             return None if run_id is None else require_run(sql, run_id, None)
 
-    def take_result(self, workspace_id: WorkspaceId, lead: str, *, name: str | None = None) -> str | None:
+    def take_result(
+        self, workspace_id: WorkspaceId, lead: str, *, name: str | None = None, suffix: str = ""
+    ) -> str | None:
         """See `DelegationStore`."""
         with self._database.read() as connection:
-            if not list_unreported_runs(connection, workspace_id, lead, name):
+            if not list_unreported_runs(connection, workspace_id, lead, name, suffix):
                 return None
         with self._transaction() as transaction:
-            return next((text for _, text in take_results(transaction, workspace_id, lead, name=name)), None)
+            results = take_results(transaction, workspace_id, lead, name=name, suffix=suffix)
+            return next((text for _, text in results), None)
 
     def is_reported(self, run: Run) -> bool:
         """See `DelegationStore`."""
@@ -156,10 +165,16 @@ class DelegationRepository(Repository):
 
 
 def take_results(
-    transaction: Transaction, workspace_id: str, lead: str, reader: RunId | None = None, *, name: str | None = None
+    transaction: Transaction,
+    workspace_id: str,
+    lead: str,
+    reader: RunId | None = None,
+    *,
+    name: str | None = None,
+    suffix: str = "",
 ) -> Iterator[tuple[str, str]]:
     """Mark each unreported result as reported, and yield a key for it with its description."""
-    for row in list_unreported_runs(transaction.connection, workspace_id, lead, name):
+    for row in list_unreported_runs(transaction.connection, workspace_id, lead, name, suffix):
         transaction.insert_or_ignore(reported_runs, run_id=row.id, attempt=row.attempt)
         run = require_run(transaction.hot, row.id, None)
         if is_worth_reporting(run, reader):

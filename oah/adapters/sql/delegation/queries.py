@@ -15,7 +15,7 @@ from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import ACTIVE, QUEUED, run_steps, runs, sessions
 from oah.core.model.messaging.message import MessageMode, MessageState
 from oah.core.model.runs.step import MESSAGE_WAIT
-from oah.core.model.sessions.delegation import ChildState
+from oah.core.model.sessions.delegation import TAG_MARK, ChildState
 
 _mail = agent_messages.c
 IS_UNDELIVERED = and_(
@@ -43,6 +43,13 @@ def is_child_of(workspace_id: str, lead: str) -> ColumnElement[bool]:
     return and_(delegations.c.lead == lead, delegations.c.workspace_id == workspace_id)
 
 
+def is_named(name: str | None, suffix: str) -> ColumnElement[bool]:
+    """Build the condition for one child, or else for all children of the conversation with this `suffix`."""
+    if name is not None:
+        return delegations.c.name == name
+    return delegations.c.name.endswith(suffix) if suffix else ~delegations.c.name.contains(TAG_MARK)
+
+
 _IS_UNANSWERED = run_steps.c.data["answer"].as_string().is_(None)
 _OWN_RUN = exists().where(runs.c.session_id == sessions.c.id)
 _HAS_MAIL = exists().where(_mail.session_id == sessions.c.id, MAY_BE_UNREAD, NOT_HELD)
@@ -62,7 +69,7 @@ def select_children(workspace_id: str, lead: str) -> Select[Any]:
 
 
 def list_unreported_runs(
-    connection: Connection, workspace_id: str, lead: str, name: str | None = None
+    connection: Connection, workspace_id: str, lead: str, name: str | None = None, suffix: str = ""
 ) -> Sequence[Any]:
     """Return the child's `name`, the `id` and the `attempt` of each unreported ended run, oldest first."""
     is_reported = exists().where(reported_runs.c.run_id == runs.c.id, reported_runs.c.attempt == runs.c.attempt)
@@ -70,6 +77,5 @@ def list_unreported_runs(
         runs, runs.c.session_id == delegations.c.session_id
     )
     ended = rows.where(is_child_of(workspace_id, lead), runs.c.status.not_in(LIVE), ~is_reported)
-    if name is not None:
-        ended = ended.where(delegations.c.name == name)
+    ended = ended.where(is_named(name, suffix))
     return connection.execute(ended.order_by(runs.c.created_at, runs.c.id)).all()

@@ -16,6 +16,8 @@ SERVER_NAME = "oah"
 """The name of the tools' MCP server in an agent's program."""
 LEAD = "lead"
 EVERYONE = "all"
+TAG_MARK = "@"
+"""Separates a child's name from the tag of the editor's conversation that has started it."""
 SYSTEM = "OAH"
 """The sender of results and other notices. A child's name is in lower case, so it cannot be mistaken for this one."""
 MAX_MESSAGES = 50

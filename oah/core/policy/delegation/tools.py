@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, get_args
 
 from oah.core.model.sessions.delegation import EVERYONE, LEAD, Delegated
@@ -99,31 +99,28 @@ def offer_to_child(delegated: Delegated) -> Offer:
     )
 
 
+CONVERSATION = "conversation"
+"""The argument with which a model identifies its conversation, if its program does not."""
+
+_KEY_TOOLS = (
+    Tool(
+        "delegate",
+        "Start a child on a clone of a repository (stored name or URL), and return at once. It sees neither this "
+        "chat nor unpushed files. name: a-z, 0-9, -, _. A known name continues that child. "
+        "Other arguments have defaults. Always pass conversation: a unique title for this chat, the same in all tools.",
+        ("name", "task"),
+        ("agent", "repository", "ref", "pool", "permissions"),
+        {"permissions": get_args(Permissions)},
+    ),
+    _SEND,
+    Tool("wait", "Wait a short while for the result of the named child, or of any. It can be repeated.", (), _REREAD),
+    _LIST,
+    Tool("apply", "Return the command that applies a finished child's change, and a small patch.", ("name",)),
+    _STOP,
+)
 OFFER_TO_KEY = Offer(
     "You can give tasks to agents on OAH's workers. Delegate, wait until each child has finished, then get its patch.",
-    (
-        Tool(
-            "delegate",
-            "Start a child on a clone of a repository (stored name or URL), and return at once. It sees neither your "
-            "conversation nor unpushed files. name: a-z, 0-9, -, _. A known name continues that child. "
-            "Omitted arguments come from the workspace's defaults.",
-            ("name", "task"),
-            ("agent", "repository", "ref", "pool", "permissions"),
-            {"permissions": get_args(Permissions)},
-        ),
-        _SEND,
-        Tool(
-            "wait",
-            "Wait a short while for the result of the named child, or of any. A name can be repeated.",
-            (),
-            _REREAD,
-        ),
-        _LIST,
-        Tool(
-            "apply", "Return the command that applies a finished child's change, and a small change's patch.", ("name",)
-        ),
-        _STOP,
-    ),
+    tuple(replace(tool, optional=(*tool.optional, CONVERSATION)) for tool in _KEY_TOOLS),
 )
 
 
