@@ -17,6 +17,14 @@ from oah.ports.homes import PreparedHome
 class FileExchange(Protocol):
     """The files of one attempt. Methods raise OahError or OSError, and must not be called concurrently."""
 
+    def locate(self) -> tuple[str, str]:
+        """Return the top of the working tree, and the session's subdirectory in it."""
+        ...
+
+    def read_change(self, change: DiffSummary) -> list[FilePatch]:
+        """Return the files of a child's change."""
+        ...
+
     def share(self) -> SharedFiles | None:
         """Store the current files that git does not ignore. Return None outside a git repository."""
         ...
@@ -26,7 +34,7 @@ class FileExchange(Protocol):
         ...
 
     def apply(
-        self, child: SessionId, delegated: Delegated, change: DiffSummary, withhold: Callable[[FilePatch], bool]
+        self, child: SessionId, delegated: Delegated, change: DiffSummary, forbids: Callable[[str], bool]
     ) -> Merge:
         """Merge the part of a child's change that the files lack. The index and the branch stay as they are."""
         ...

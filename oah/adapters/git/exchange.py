@@ -63,6 +63,16 @@ class GitExchange:
         self._run = run
         self._place = place
 
+    def locate(self) -> tuple[str, str]:
+        """See `FileExchange`."""
+        cwd = resolve_path(self._place.cwd)
+        top = resolve_path(find_top(self._session, self._place) or cwd)
+        return str(top), "/".join(cwd.relative_to(top).parts if self._session.cwd else ())
+
+    def read_change(self, change: DiffSummary) -> list[FilePatch]:
+        """See `FileExchange`."""
+        return split_patch(self._read(change.blob)) if change.blob else []
+
     def share(self) -> SharedFiles | None:
         """See `FileExchange`. Children that start from the same files share one blob."""
         if (top := find_top(self._session, self._place)) is None:
@@ -73,8 +83,7 @@ class GitExchange:
             if self._config.blobs.size(key) is None:
                 pack = staging.call("g", "pack-objects", "-q", "--revs", "--stdout", stdin=f"{tree}\n".encode())
                 self._config.blobs.put(key, pack)
-        below = resolve_path(self._place.cwd).relative_to(top).parts if self._session.cwd else ()
-        return SharedFiles(tree=tree, blob=key, directory="/".join(below))
+        return SharedFiles(tree=tree, blob=key, directory=self.locate()[1])
 
     def receive(self, files: SharedFiles | None) -> None:
         """See `FileExchange`."""
@@ -85,12 +94,12 @@ class GitExchange:
                 staging.call("receive_tree", tree, ref, stdin=pack)
 
     def apply(
-        self, child: SessionId, delegated: Delegated, change: DiffSummary, withhold: Callable[[FilePatch], bool]
+        self, child: SessionId, delegated: Delegated, change: DiffSummary, forbids: Callable[[str], bool]
     ) -> Merge:
         """See `FileExchange`."""
         record, earlier = self._read_record(child)
-        parts = split_patch(self._read(change.blob)) if change.blob else []
-        withheld = [each.path for each in parts if withhold(each)]
+        parts = self.read_change(change)
+        withheld = [each.path for each in parts if forbids(each.path) or forbids(each.old_path or each.path)]
         patch = b"".join(each.text for each in parts if each.path not in withheld)
         merged, conflicts = self._merge(delegated, earlier, patch)
         is_repeat = bool(record) and patch == earlier and not (merged or conflicts)

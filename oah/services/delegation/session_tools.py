@@ -119,7 +119,8 @@ class SessionTools(Tools):
             raise Conflict(message, code="delegation_files", hint="delegate to it again")
         if not (child.has_unapplied_change or child.applied):
             return f"{child.name} has changed no files."
-        answer = self._ask_worker({"apply": child.name, "unrestricted": level == "all"})
+        rights = {"unrestricted": level == "all", "unasked": level in ("edit", "all")}
+        answer = self._ask_worker({"apply": child.name, **rights})
         return answer if isinstance(answer, Pending) else texts.describe_merge(child.name, answer["merge"])
 
     def _ask_worker(self, request: Mapping[str, Any]) -> Mapping[str, Any] | Pending:

@@ -17,6 +17,7 @@ from oah.core.policy.providers.caller import Caller, apply_login, combine_enviro
 from oah.core.policy.providers.proxy_routes import exempt_loopback
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.sessions.own_permissions import find_obstacle, is_users_run
+from oah.core.policy.sessions.path_rules import Original
 from oah.core.policy.sessions.project_config import choose_source
 from oah.errors import AgentError
 from oah.ports.secrets import Secrets
@@ -39,6 +40,7 @@ class Access:
         env: The values of its variables. A key that stays in the worker's proxy appears as a placeholder.
         mask: Hides the secrets. It also covers their earlier values, which a warm agent may still print.
         caller: The environment of the user whose `oah exec` started the session.
+        original: That user's directory, if the session works on a copy of it.
         path: That user's `PATH` for the session's programs, or an empty text for the worker's.
         user: That user's home and variables, if the agent runs as its user.
         configuration: The settings of that user's program, as far as they apply to this run.
@@ -54,6 +56,7 @@ class Access:
     env: Mapping[str, str] = field(default_factory=dict, repr=False)
     mask: SecretMask = RUN_KEY_MASK
     caller: Caller | None = None
+    original: Original | None = None
     path: str = ""
     user: UserEnvironment | None = None
     configuration: UserConfiguration | None = None
@@ -145,6 +148,7 @@ class SessionAccess:
             if caller_keys is None:
                 return access
             access = replace(access, path=caller_keys.path, distrusts_project=caller_keys.distrusts_project)
+            access = replace(access, original=caller_keys.original)
             access = _add_user(access, caller_keys.user, has_bound_key=bool(variables.bound))
             configuration = caller_keys.configuration
             return access if configuration is None else self._add_configuration(access, configuration, started.run)

@@ -20,6 +20,7 @@ from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.model.sessions.project_config import NO_CONFIG, TrustedConfig
 from oah.core.model.storage.checkpoint import OpenTurn
 from oah.core.options import AUTOMATIC_REVIEW
+from oah.core.policy.sessions.path_rules import anchor_in_copy
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentFactory, AgentKind, AgentSpec, TurnResult
 from oah.ports.homes import PreparedHome
@@ -273,6 +274,7 @@ class AttemptAgent:
         launcher = self._launcher
         session = access.session
         caller = access.caller
+        rules = caller.rules if caller else {}
         options = session.options
         if self.instructions:
             options = {**options, "instructions": self.instructions}
@@ -290,7 +292,7 @@ class AttemptAgent:
             configuration=access.configuration if launcher.uid is None else None,
             config_source=access.config_source,
             trusted_config=project.trusted_config,
-            user_rules=caller.rules if caller else {},
+            user_rules=rules if home is None else anchor_in_copy(rules, access.original, home.cwd),
             home_files=caller.home_files if caller and home else {},
             home_links=caller.home_links if caller and home else {},
             session_ref=self._conversation,

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 
 from oah.core.model.ids import SessionId
 from oah.core.model.sessions.delegation import find_lead
 from oah.core.model.sessions.session import Session
 from oah.core.policy.providers.caller_keys import CallerKeys
+from oah.core.policy.sessions.path_rules import find_original
 from oah.errors import NotFound
 from oah.ports.store.protocol import Store
 from oah.runtime.exec_records import ExecRecords
@@ -28,17 +30,19 @@ class Callers:
 
     def find_caller_keys(self, session: Session) -> CallerKeys | None:
         """Return the caller's keys, or None if the session has no caller. Raises AgentError or Unavailable."""
-        if self._records.exist():
-            for session_id in self._list_lineage(session):
-                if self._records.has(session_id) and (caller_keys := self._request(session_id)):
-                    is_child = session_id != session.id and session_id == find_lead(session)
-                    return caller_keys.for_child(session) if is_child else caller_keys
+        lineage = []
+        for each in self._list_lineage(session) if self._records.exist() else ():
+            lineage.append(each)
+            if self._records.has(each.id) and (caller_keys := self._request(each.id)):
+                if each.id != session.id and each.id == find_lead(session):
+                    caller_keys = caller_keys.for_child(session)
+                return replace(caller_keys, original=find_original(lineage))
         return None
 
-    def _list_lineage(self, session: Session) -> Iterator[SessionId]:
+    def _list_lineage(self, session: Session) -> Iterator[Session]:
         with suppress(NotFound):  # Retention has removed an ancestor.
             while True:
-                yield session.id
+                yield session
                 if session.home is not None and session.home.forked_from:
                     session = self._store.sessions.get_session(
                         SessionId(session.home.forked_from), session.workspace_id

@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import logging
+import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
+from oah.core.dialogue.apply_request import find_child_to_apply, list_edits
 from oah.core.dialogue.input.message_format import format_agent_messages
+from oah.core.dialogue.trusted_config import add_permissions
+from oah.core.dialogue.user_settings import parse_json_settings
+from oah.core.model.runs.question import Question
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.turn import FollowUp
 from oah.core.model.sessions.delegation import MAX_MESSAGES, Child, Merge, read_delegated
-from oah.core.parsing.patch import FilePatch
+from oah.core.model.sessions.session import Session
 from oah.core.policy.delegation import texts
-from oah.core.policy.delegation.merges import needs_approval
+from oah.core.policy.delegation.merges import EditLimits
 from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait, WaitEnd
-from oah.errors import AgentError, Conflict, LeaseError, OahError, Unavailable
+from oah.core.policy.runs.auto_answer import Rules
+from oah.core.policy.sessions.path_rules import Original, anchor_in_copy
+from oah.errors import AgentError, Conflict, LeaseError, OahError, RequestError, Unavailable
 from oah.ports.agent import TurnStatus
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Ids
@@ -26,7 +33,9 @@ from oah.ports.store.fleet.commands import WorkerCommand
 from oah.ports.store.protocol import RunStore
 from oah.ports.workdir import LocalDirectories
 from oah.worker.context import ProfileRules
+from oah.worker.execution.agent_launcher import NO_PROJECT
 from oah.worker.execution.endings import StepFailed
+from oah.worker.execution.secrets import mask_question
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import AttemptControl
 
@@ -45,10 +54,11 @@ class DelegationServices:
     ids: Ids
     exchanges: OpenExchange
     directories: LocalDirectories
+    answer_rules: Callable[[Session], Rules]
 
 
 class AttemptDelegation:
-    """One attempt of a lead or a child."""
+    """One attempt of a lead or a child. `project` is that of the agent's latest start."""
 
     def __init__(
         self,
@@ -67,6 +77,7 @@ class AttemptDelegation:
         self._run = control.assignment.started.run
         self._exchange = services.exchanges(files.session, self._run, files.home)
         self._has_ended = False
+        self.project = NO_PROJECT
 
     def prepare_files(self) -> None:
         """Give a child its lead's files, or find out which changes a lead's files have. Raises OahError."""
@@ -108,16 +119,62 @@ class AttemptDelegation:
         delegated = read_delegated(child.session)
         if delegated is None or child.change is None or child.change.error is not None:
             raise OahError(child.change.error or "" if child.change else "the child's runs have expired")
-        directory = delegated["files"]["directory"] if delegated["files"] else ""
-
-        def withhold(file: FilePatch) -> bool:
-            return not request["unrestricted"] and needs_approval(file, directory, self._profile.agent_files)
-
-        merge = self._exchange.apply(child.session.id, delegated, child.change, withhold)
+        limits = self._read_limits(is_unasked=request.get("unasked", True), is_unrestricted=request["unrestricted"])
+        merge = self._exchange.apply(child.session.id, delegated, child.change, limits.forbids)
         self._control.store.delegation.record_applied(child.session.id, child.change.digest)
         if omitted := ", ".join(filter(None, (*merge["withheld"], child.change.warning))):
             self._warn(f"the change of {child.name} ({child.session.id}) was applied without: {omitted}")
         return merge
+
+    def _read_limits(self, *, is_unasked: bool, is_unrestricted: bool) -> EditLimits:
+        """Collect the rules that the lead's program has: the user's, the project's and the workspace's."""
+        access = self._control.access
+        top, directory = self._exchange.locate()
+        subdirectory = self.project.find_subdirectory()
+        cwd = "/".join(filter(None, (top, directory, subdirectory)))
+        original = access.original if self._session.cwd is None else Original(self._session.cwd, directory)
+        own = anchor_in_copy(access.caller.rules if access.caller else {}, original, top)
+        lists = [add_permissions(own, self.project.trusted_config, cwd, allows=False)]
+        lists += self._read_checkout_rules(subdirectory, cwd)
+        kinds = ("deny", "ask") if is_unasked else ("deny",)
+        return EditLimits(
+            top=top,
+            directory=directory,
+            cwd=cwd,
+            agent_files=self._profile.agent_files,
+            has_all_permissions=is_unrestricted,
+            rules=[rule for each in lists for kind in kinds for rule in each.get(kind, ())],
+            answers=self._services.answer_rules(self._session),
+        )
+
+    def _read_checkout_rules(self, subdirectory: str | None, cwd: str) -> Iterator[dict[str, Any]]:
+        """Yield the rules of the settings files that the lead's program loads itself. It skips an invalid file."""
+        layout = self._profile.settings_layout
+        if layout is None or layout.format != "permission_lists" or self._control.access.config_source.ignores_checkout:
+            return
+        directory = self._services.directories.open(self._session, self._files.home)
+        for name in ("settings.json", "settings.local.json"):
+            path = "/".join(filter(None, (subdirectory, layout.directory, name)))
+            with tempfile.TemporaryFile() as file, suppress(RequestError):
+                directory.read(path, file)
+                file.seek(0)
+                text = file.read().decode("utf-8-sig", errors="replace")
+                found = parse_json_settings(text, source=path, home=self._files.home.home, root=cwd, endpoint="")
+                yield {"deny": found.deny, "ask": found.ask}
+
+    def add_change(self, question: Question) -> Question:
+        """Return a question about `apply` with the part of the change that would be merged, and any other as it is."""
+        if (name := find_child_to_apply(question)) is None:
+            return question
+        try:
+            changes = [each.change for each in self._list_children(name) if each.change is not None]
+            forbids = self._read_limits(is_unasked=False, is_unrestricted=False).forbids
+            files = [file for change in changes for file in self._exchange.read_change(change)]
+        except (OahError, OSError) as error:
+            self._warn(f"the question about the change of {name} lacks its diff: {error}")
+            return question
+        edits = list_edits(each for each in files if not (forbids(each.path) or forbids(each.old_path or each.path)))
+        return mask_question(replace(question, edits=edits), self._control.access.mask)
 
     def list_follow_ups(self, save_files: Callable[[], None]) -> Iterator[FollowUp]:
         """Yield a turn for each arrival of news, until none can follow. Raises StepFailed or LeaseError."""

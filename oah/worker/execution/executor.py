@@ -113,6 +113,7 @@ class AttemptExecutor:
                 ids=context.ids,
                 exchanges=context.exchanges,
                 directories=context.directories,
+                answer_rules=context.answer_rules,
             ),
             turns=TurnRunner(
                 answer_rules=context.answer_rules,

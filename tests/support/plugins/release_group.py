@@ -40,6 +40,7 @@ MOVED = (
     # Delegation keeps one command with a Claude Code lead and Codex children.
     "system/agents/test_delegation.py::*[codex-direct-*",
     "system/agents/test_delegation.py::test_variant_*",
+    "system/agents/test_child_workplace.py::test_variant_*",
     # A plan keeps its conformance cell, and tests/integration/attempts moves an approval to another disk.
     "system/agents/test_sleep.py::test_plan_mode_*",
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.

@@ -72,6 +72,7 @@ def test_variant_asks_only_about_edits(laptop, model, lead, child):
     done = laptop.exec("--agent", lead, "--delegate-to", child, "--permissions", "ask", PROMPT, input="yes\n" * 5)
     asked = [line for line in done.stderr.splitlines() if "Allow this tool call" in line]
     assert [line.startswith("[") for line in asked] == [True] * 3 + [False] * 2, done.stderr
+    assert done.stderr.count("@@\n+not committed\n\nquestion") == 2, done.stderr
     assert all((laptop.repository / name).exists() for name in FILES)
 
 

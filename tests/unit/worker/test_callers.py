@@ -24,6 +24,8 @@ def get_session(session_id, _workspace_id=None):
         raise NotFound(session_id)
     return SimpleNamespace(
         options={},
+        cwd=None,
+        worktree=None,
         **{"id": session_id, "workspace_id": "default", "home": None, "parent_run_id": None, **ORIGINS[session_id]},
     )
 

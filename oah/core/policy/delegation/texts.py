@@ -125,7 +125,7 @@ def describe_merge(name: str, merge: Merge) -> str:
         )
     if merge["withheld"]:
         paths = _list_paths(merge["withheld"])
-        lines.append(f"Left out, as agent settings or files outside your directory (edit them yourself): {paths}")
+        lines.append(f"Withheld, because you may not change these files without the user's consent: {paths}")
     return "\n".join(lines) or f"Your files already have the change of {name}."
 
 

@@ -10,6 +10,7 @@ from oah.core.model.sessions.session import EnvValue, Session
 from oah.core.model.sessions.user_configuration import UserConfiguration
 from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.core.policy.providers.caller import Caller
+from oah.core.policy.sessions.path_rules import Original
 
 _CALLER = "CALLER_ENVIRONMENT"
 _USER = "USER_ENVIRONMENT"
@@ -31,6 +32,7 @@ class CallerKeys:
         distrusts_project: Whether those settings mark the session's project as untrusted.
         delegates: The same for each other agent to which the session may delegate.
         env: For such an agent, the provider variables that a session of its own would store.
+        original: The user's directory of which the session has a copy. The worker adds it.
     """
 
     caller: Caller
@@ -41,6 +43,7 @@ class CallerKeys:
     distrusts_project: bool = False
     delegates: Mapping[str, CallerKeys] = field(default_factory=dict)
     env: Mapping[str, EnvValue] = field(default_factory=dict)
+    original: Original | None = None
 
     def for_child(self, child: Session) -> CallerKeys:
         """Return what a lead's child gets: its own program's key or login and rules, but not the user's environment."""

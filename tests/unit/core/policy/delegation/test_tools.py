@@ -9,8 +9,6 @@ from oah.core.dialogue.launch import plan_launch
 from oah.core.model.runs.report import DiffSummary, RunReport
 from oah.core.model.runs.run import RunKind, RunStatus, StopReason
 from oah.core.model.sessions.delegation import Child, ChildState
-from oah.core.parsing.patch import FilePatch
-from oah.core.policy.delegation.merges import needs_approval
 from oah.core.policy.delegation.texts import describe_patch, describe_result, is_worth_reporting, select_page
 from oah.core.policy.delegation.tools import OFFER_TO_KEY, offer_to_lead, require_name
 from oah.core.policy.delegation.waits import Deadlock, NothingToAwait, end_leads_wait
@@ -59,22 +57,6 @@ def test_reserved_and_malformed_names_are_refused(name):
 )
 def test_lead_waits_while_a_child_can_make_progress(states, end):
     assert end_leads_wait({each: ChildState(each) for each in states.split()}) == end
-
-
-@pytest.mark.parametrize(
-    ("path", "old_path", "expected"),
-    [
-        ("web/app.py", None, False),
-        ("web/CLAUDE.md", None, False),
-        ("web/.claude/settings.json", None, True),
-        ("web/notes", "web/.mcp.json", True),
-        ("website/app.py", None, True),
-        ("web/Agentfile", None, True),
-    ],
-)
-def test_settings_and_files_outside_the_directory_need_approval(path, old_path, expected):
-    file = FilePatch(path=path, old_path=old_path, change="modified", binary=False, insertions=1, deletions=0, text=b"")
-    assert needs_approval(file, "web", (".claude", "CLAUDE.md", "Agentfile")) == expected
 
 
 @pytest.mark.parametrize(

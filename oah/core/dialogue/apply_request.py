@@ -1,0 +1,49 @@
+"""Show a child's change in the question with which a lead's program asks to apply it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+
+from oah.core.dialogue.protocol.fields import get_text
+from oah.core.model.runs.question import MAX_QUESTION_CHARACTERS, DialogKind, Question
+from oah.core.model.sessions.delegation import SERVER_NAME
+from oah.core.parsing.patch import FilePatch
+
+
+def find_child_to_apply(question: Question) -> str | None:
+    """Return the child's name if the question asks to approve `apply`. The call's input is the last line."""
+    lines = question.text.splitlines()
+    if question.kind is not DialogKind.PERMISSION or question.commands or not lines:
+        return None
+    try:
+        given = json.loads(lines[-1])
+    except (ValueError, RecursionError):
+        return None
+    if f"mcp__{SERVER_NAME}__apply" in lines:
+        return get_text(given, "name") or None
+    is_apply = get_text(given, "server") == SERVER_NAME and get_text(given, "tool") in ("apply", "")
+    return (get_text(given, "arguments", "name") or None) if is_apply else None
+
+
+def list_edits(files: Iterable[FilePatch]) -> tuple[dict[str, str], ...]:
+    """Return a change as a question's edits. A file that does not fit appears with its size."""
+    edits, room = [], MAX_QUESTION_CHARACTERS
+    for file in files:
+        old, new = _read_sides(file)
+        if len(old) + len(new) > room:
+            old, new = "", f"[too long to show: +{file.insertions} -{file.deletions}]\n"
+        room -= len(file.path) + len(old) + len(new)
+        edits.append({"path": file.path, "old": old, "new": new})
+    return tuple(edits)
+
+
+def _read_sides(file: FilePatch) -> tuple[str, str]:
+    """Return the text of the hunks before and after the change. The second starts with any change that has no lines."""
+    header, _, hunks = file.text.decode(errors="replace").partition("\n@@ ")
+    facts = [f"[{line}]" for line in header.split("\n") if line.startswith(("rename from", "new mode", "deleted file"))]
+    facts += ["[binary content]"] * file.binary
+    lines = [" ..." if line.startswith("@@ ") else line for line in hunks.split("\n")[1:]]
+    old = [line[1:] for line in lines if line.startswith((" ", "-"))]
+    new = [line[1:] for line in lines if line.startswith((" ", "+"))]
+    return "".join(f"{line}\n" for line in old), "".join(f"{line}\n" for line in (*facts, *new))

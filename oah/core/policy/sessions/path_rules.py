@@ -1,0 +1,106 @@
+"""Apply a user's rules about paths to a copy of the files that they name.
+
+A rule has the form `Edit(PATTERN)`. The pattern follows gitignore, except that `//` starts an absolute path. Rules that
+start at the home or at a project also exist in that form. See `oah.core.dialogue.user_settings`.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import Any
+
+from oah.core.model.sessions.delegation import read_delegated
+from oah.core.model.sessions.session import Session
+
+_RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)(?:\((.*)\))?", re.DOTALL)
+_SEARCH_TOOLS = ("Glob", "Grep")
+_Segments = tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Original:
+    """The user's directory `path`, which is the subdirectory `directory` in a session's copy."""
+
+    path: str
+    directory: str = ""
+
+
+def find_original(lineage: Sequence[Session]) -> Original | None:
+    """Return the user's directory of which a session has a copy. `lineage` leads from it to the user's own session."""
+    own = lineage[-1]
+    path = own.worktree.repo if own.worktree else own.cwd
+    if path is None or lineage[0].cwd is not None:
+        return None
+    shared = (delegated["files"] for delegated in map(read_delegated, lineage) if delegated)
+    return Original(path, next((files["directory"] for files in shared if files), ""))
+
+
+def anchor_in_copy(rules: Mapping[str, Any], original: Original | None, top: str) -> Mapping[str, Any]:
+    """Extend the `deny` and `ask` lists with the same rules for the copy at `top`."""
+    if original is None:
+        return rules
+    moved = {
+        kind: list(dict.fromkeys(each for rule in rules[kind] for each in (rule, *_move(rule, original, top))))
+        for kind in ("deny", "ask")
+        if kind in rules
+    }
+    return {**rules, **moved}
+
+
+def _move(rule: str, original: Original, top: str) -> Iterator[str]:
+    match = _RULE.fullmatch(rule)
+    if match is None or not match[2] or not (original.directory or match[2].startswith("//")):
+        return
+    if (pattern := _resolve(match[2], original.path)) is None:
+        return
+    place, below = _split(original.path), _split(original.directory)
+    checkout = place[: len(place) - len(below)]
+    # A path that leads through a link does not end with its subdirectory.
+    source, target = (checkout, _split(top)) if checkout + below == place else (place, _split(top) + below)
+    for rest in sorted(_consume(pattern, source)):
+        yield f"{match[1]}(//{'/'.join(target + (rest or ('**',)))})"
+
+
+def restricts_editing(rules: Iterable[str], path: str, *, cwd: str) -> bool:
+    """Return whether a rule covers an edit of an absolute path. An agent may not edit a file that it cannot read."""
+    for match in filter(None, map(_RULE.fullmatch, rules)):
+        pattern = _resolve(match[2], cwd) if match[2] not in (None, "", "*") else ()
+        if match[1] not in _SEARCH_TOOLS and pattern is not None and () in _consume(pattern, _split(path)):
+            return True
+    return False
+
+
+def _resolve(pattern: str, cwd: str) -> _Segments | None:
+    """Return a pattern from the root, or None for one that has a separate absolute form."""
+    if pattern.startswith("//"):
+        return _split(pattern)
+    if pattern.startswith(("/", "~")):
+        return None
+    relative = pattern.removeprefix("./").rstrip("/")
+    return _split(f"{cwd}/{relative}" if "/" in relative else f"{cwd}/**/{relative}")
+
+
+def _split(path: str) -> _Segments:
+    return tuple(filter(None, posixpath.normpath(f"/{path}").split("/")))
+
+
+def _consume(pattern: _Segments, path: _Segments) -> set[_Segments]:
+    """Return the patterns that remain for the files below `path`. An empty one means that all of `path` is covered."""
+    remaining = {pattern}
+    for name in path:
+        remaining = {rest for each in remaining for rest in _advance(each, name)}
+    return remaining
+
+
+def _advance(pattern: _Segments, name: str) -> Iterator[_Segments]:
+    if not pattern:
+        yield pattern
+    elif pattern[0] == "**":
+        yield pattern
+        yield from _advance(pattern[1:], name)
+    elif name in (pattern[0], re.sub(r"\\(.)", r"\1", pattern[0])) or fnmatchcase(name.lower(), pattern[0].lower()):
+        yield pattern[1:]
