@@ -4,11 +4,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from oah.core.policy.providers.caller import Caller
+from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import NotFound
 from oah.runtime.exec_records import ExecRecords
 from oah.worker.execution.callers import Callers
 
-KEYS = {"CALLER_KEY": "dummy-key"}
+KEYS = CallerKeys(caller=Caller(session_id="ses_own"), keys={"CALLER_KEY": "dummy-key"})
 ORIGINS = {
     "ses_own": {},
     "ses_child": {"parent_run_id": "run_of_ses_own"},
