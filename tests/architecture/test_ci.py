@@ -86,6 +86,7 @@ def test_repeated_failures_are_labelled(tmp_path):
         "broken: test_sample.py::test_teardown",
         "flaky: test_sample.py::test_flaky",
     ]
+    assert "AssertionError: assert 'REPEAT' in" in output.partition("flaky: test_sample.py::test_flaky")[2]
 
 
 @pytest.mark.parametrize(
