@@ -101,7 +101,32 @@ class Scene:
         return [each["body"] for each in self.call("GET", f"issues/{number}/comments") if text in each["body"]]
 
     def read(self, number, text):
-        return wait_for(lambda: self.comments(number, text), f"a comment with {text!r}")[0]
+        return self.wait_for(lambda: self.comments(number, text), f"a comment with {text!r}")[0]
+
+    def wait_for(self, condition, description):
+        try:
+            return eventually(condition, within=200, every=0.5, description=description)
+        except AssertionError as error:
+            raise AssertionError(f"{error}\n{self.describe()}") from None
+
+    def describe(self):
+        """Return what both sides know, because a timeout alone does not show which of them is waiting."""
+        runs = [(each["status"], each["error"], each["wait_reason"]) for each in self.client.runs()]
+        pulls = [(each["state"], each["merged"], each["mergeable"]) for each in self.repo.pull_requests()]
+        comments = [each["body"] for each in self.call("GET", "issues/comments")]
+        return "\n".join(map(repr, (*comments, *runs, pulls, [each["error"] for each in self.client.watches()])))
+
+    def wait_until_mergeable(self):
+        self.wait_for(lambda: self.call("GET", "pulls/2")["mergeable"], "the end of Gitea's comparison")
+
+    def merge(self):
+        """Gitea refuses while it compares the branches, and also after a merge whose response was an error."""
+
+        def is_merged():
+            self.gitea.http.post(f"{self.path}/pulls/2/merge", json={"Do": "merge"})
+            return self.call("GET", "pulls/2")["merged"]
+
+        self.wait_for(is_merged, "the merge")
 
     def model_saw(self, text):
         return any(text in json.dumps(each.body) for each in list(self.model.requests))
@@ -129,7 +154,7 @@ class Scene:
     def stop_a_run(self):
         self.model.hold("delete everything")
         self.say(2, "/oah delete everything")
-        wait_for(lambda: self.model_saw("delete everything"), "the model's request")
+        self.wait_for(lambda: self.model_saw("delete everything"), "the model's request")
         self.say(2, "/oah stop")
         self.read(2, "stopped until the next request")
         self.model.let_go()
@@ -137,7 +162,7 @@ class Scene:
     def ask_for_a_review(self):
         reply = 'One remark.\n<line-comment path="price" line="1">Too low</line-comment>'
         self.say(2, f"/oah review {self.model.plan(*turn('git diff origin/main...HEAD | tee out.txt', reply))}")
-        [review] = wait_for(
+        [review] = self.wait_for(
             lambda: [each for each in self.call("GET", "pulls/2/reviews") if each["body"]], "the review"
         )
         assert "One remark." in review["body"] and "never published" in review["body"] and self.model_saw("-1\\n+2")
@@ -154,6 +179,7 @@ class Scene:
         self.call("POST", f"statuses/{head}", state="failure", context="tests", description=plan)
         self.read(2, "Green.")
 
+        self.wait_until_mergeable()  # A comparison that is still running could overwrite the next one's result.
         self.repo.push_as_person("main", "price", "9\n")
         self.read(2, "Merged.")
 
@@ -172,10 +198,6 @@ class SceneWithKills(Scene):
         self.fleet.restart("controller")
 
 
-def wait_for(condition, description):
-    return eventually(condition, within=200, every=0.5, description=description)
-
-
 @pytest.mark.parametrize("kind", [Scene, pytest.param(SceneWithKills, marks=pytest.mark.release)])
 def test_issue_reaches_a_merged_pull_request(gitea, fleet, tmp_path, kind):
     client = fleet.client
@@ -189,10 +211,10 @@ def test_issue_reaches_a_merged_pull_request(gitea, fleet, tmp_path, kind):
         scene.stop_a_run()
         scene.ask_for_a_review()
         scene.fix_a_remark_a_check_and_a_conflict(session)
-    wait_for(lambda: gitea.http.post(f"{scene.path}/pulls/2/merge", json={"Do": "merge"}).is_success, "the merge")
+    scene.merge()
     for number in (1, 2):
         scene.read(number, "done, because the pull request was merged")
-    wait_for(lambda: scene.call("GET", "issues/1")["state"] == "closed", "the issue is closed")
+    scene.wait_for(lambda: scene.call("GET", "issues/1")["state"] == "closed", "the issue is closed")
     scene.repo.git("fetch", "-q")
     assert scene.repo.git("ls-tree", "--name-only", "origin/main") == "price"
     assert (scene.repo.git("show", "origin/main:price"), client.session(session)["state"]) == ("5", "closed")
@@ -223,7 +245,7 @@ def test_outsiders_workflow_reaches_no_branch_until_a_writer_releases_it(gitea, 
         gitea.http.post(f"{scene.path}/{path}", json=body, headers=outsider).raise_for_status()
 
     def read_held_commit(count):
-        shown = wait_for(lambda: scene.comments(1, "oah:hold")[count - 1 :], "the held work")[0]
+        shown = scene.wait_for(lambda: scene.comments(1, "oah:hold")[count - 1 :], "the held work")[0]
         assert "+on: push" in shown and [each["name"] for each in scene.call("GET", "branches")] == ["main"]
         return shown.partition("`/oah push ")[2][:40]
 
