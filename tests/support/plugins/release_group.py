@@ -52,8 +52,6 @@ MOVED = (
     "system/agents/test_litellm.py::*",
     # test_new_colleague.py also starts a session with the preselected fields.
     "system/agents/test_laptop_console.py::*",
-    # Other suites run the README's commands and its program without an installation or a real agent.
-    "system/agents/test_readme.py::*",
     # Kubernetes keeps the guide.
     "system/test_cluster.py::*",
     # The bus keeps its faults on NATS, and the contract of both transports.
