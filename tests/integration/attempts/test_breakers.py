@@ -101,6 +101,38 @@ def test_rejected_key_holds_only_its_workspace_until_the_secret_changes(site, ca
     assert find_problems(site.client) == []
 
 
+def test_pause_keeps_the_breaker_its_backlog_and_its_running_trial(site):
+    def pause_and_fail(turn):
+        site.client.pause("workspace", "default")
+        advance(site)
+        return REJECTED
+
+    site.client.set_secret("model-key", "bad-dummy-key")
+    site.agent.default = check_key
+    runs = queue(site, 7, env=KEY)
+    site.start_worker(settings=ONE_SLOT)
+    held = await_held(site, runs)
+    site.agent.will(pause_and_fail)
+    start_trial(site)
+    eventually(lambda: len(site.agent.turns) == 4 and site.status(held[0]) not in ("running", "waiting_tool"))
+    assert site.status(held[0]) == "queued"
+
+    site.client.set_secret("model-key", "other-bad-dummy-key")
+    RawDatabase(site.database_url).query("UPDATE breakers SET failed_at = failed_at - max_delay_us")
+    advance(site)
+    assert [each["kind"] for each in find_problems(site.client)] == ["rejected_key"]
+    site.client.resume("workspace", "default")
+    assert await_held(site, held) == held
+    site.client.set_secret("model-key", "good-dummy-key")
+    eventually(lambda: advance(site) or {site.status(run) for run in held} == {"completed"}, within=30)
+
+
+def test_pausing_a_mistyped_pool_warns(site):
+    site.start_worker()
+    assert "pool 'defualt' has no worker" in invoke(site, "oah pause pool defualt").stderr
+    eventually(lambda: "warning" not in invoke(site, "oah pause pool default").stderr)
+
+
 @pytest.mark.parametrize(
     ("options", "action", "status"),
     [
@@ -145,11 +177,12 @@ def test_first_tool_call_of_a_long_trial_closes_the_breaker(site):
 @pytest.mark.parametrize(
     ("message", "kind"), [("Permission denied (publickey).", "repository_credential"), ("Oops", "repository_outage")]
 )
-def test_refused_clones_wait_for_a_successful_trial(site, message, kind):
+@pytest.mark.parametrize("backlog", [5, pytest.param(100, marks=pytest.mark.release)])
+def test_refused_clones_wait_for_a_successful_trial(site, message, kind, backlog):
     ssh = site.root / "bin/ssh"
     working = ssh.read_text()
     ssh.write_text(f"#!/bin/sh\necho '{message}' >&2; exit 255")
-    runs = queue(site, 5, {"recovery": {"strategy": "fail"}}, repository=site.repository())
+    runs = queue(site, backlog, {"recovery": {"strategy": "fail"}}, repository=site.repository())
     site.start_worker(settings=ONE_SLOT)
     held = await_held(site, runs)
     assert find_problems(site.client)[0]["kind"] == kind

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection, Select, case, exists, select, text, union_all, update
+from sqlalchemy import ColumnElement, Connection, Select, case, exists, select, text, union_all, update
 
 from oah.adapters.sql.breakers.rows import (
     IS_HELD,
@@ -79,9 +79,19 @@ def describe_candidate(connection: Connection, breaker: Breaker, wait: SessionWa
 
 def select_unheld_sessions(workspace_ids: Collection[str]) -> Select[Any]:
     """Build a query for the sessions that have an eligible run, and neither a hold nor a pause."""
+    return _select_queued_sessions(workspace_ids).where(~IS_PAUSED)
+
+
+def has_unheld_session(connection: Connection, breaker: Breaker, *conditions: ColumnElement[bool]) -> bool:
+    """Return whether the breaker covers a queued session that it does not hold yet, for example during a pause."""
+    queued = _select_queued_sessions([breaker.circuit.workspace_id]).where(*conditions).limit(_SAMPLED_SESSIONS)
+    with connection.execute(queued) as rows:
+        return any(covers_session(breaker, each) for row in rows for each in decode_readable(session_from_row, [row]))
+
+
+def _select_queued_sessions(workspace_ids: Collection[str]) -> Select[Any]:
     queued = select(runs.c.session_id).where(text(ELIGIBLE), runs.c.workspace_id.in_(workspace_ids))
-    is_unheld = (sessions.c.id.in_(queued), sessions.c.held == 0, ~IS_PAUSED)
-    return select(*pick_columns(sessions, SESSION_COLUMNS)).where(*is_unheld)
+    return select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions.c.id.in_(queued), sessions.c.held == 0)
 
 
 def apply_breakers(transaction: Transaction) -> list[SessionId]:
@@ -114,14 +124,16 @@ def lift_locked_holds(transaction: Transaction) -> None:
 
 
 def _has_other_sessions(connection: Connection, breaker: Breaker, session_id: SessionId) -> bool:
-    """Return whether the breaker holds another session, or will at that session's claim."""
+    """Return whether the breaker holds another session, or will at that session's claim.
+
+    Paused sessions count only if this one is paused too, because they then resume together.
+    """
     c = breaker_holds.c
     held = exists().where(c.breaker_id == breaker.circuit.id, IS_HELD, c.session_id != session_id)
     if connection.scalar(select(held)):
         return True
-    others = select_unheld_sessions([breaker.circuit.workspace_id]).where(sessions.c.id != session_id)
-    sample = decode_readable(session_from_row, connection.execute(others.limit(_SAMPLED_SESSIONS)))
-    return any(covers_session(breaker, each) for each in sample)
+    is_paused = connection.scalar(select(IS_PAUSED).select_from(sessions).where(sessions.c.id == session_id))
+    return has_unheld_session(connection, breaker, sessions.c.id != session_id, *([] if is_paused else [~IS_PAUSED]))
 
 
 def _apply_to_session(

@@ -15,6 +15,7 @@ from oah.adapters.sql.breakers.comparison import read_comparison
 from oah.adapters.sql.breakers.holds import (
     apply_breakers,
     describe_candidate,
+    has_unheld_session,
     lift_locked_holds,
     read_wait,
     select_unheld_sessions,
@@ -192,9 +193,11 @@ def _observe(connection: Connection, breaker: Breaker) -> policy.Observation:
         return policy.Observation(secret_changed_at=changed_at)
     c = breaker_holds.c
     held = select(c.session_id).where(c.breaker_id == circuit.id, IS_HELD).order_by(c.held_at, c.arrived_at)
+    next_session = connection.scalar(held.limit(1))
     return policy.Observation(
         held_runs=count_held_runs(connection, circuit.id),
-        next_session=connection.scalar(held.limit(1)),
+        next_session=next_session,
+        has_unheld_session=next_session is None and has_unheld_session(connection, breaker),
         trials=frozenset(_observe_trial(connection, circuit.kind, each) for each in breaker.trials),
         secret_changed_at=changed_at,
     )

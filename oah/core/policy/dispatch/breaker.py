@@ -179,10 +179,16 @@ class TrialProgress(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
-    """The leader's reading of a breaker. `next_session` has been held for the longest time without a trial."""
+    """The leader's reading of a breaker.
+
+    Attributes:
+        next_session: The session that has been held for the longest time without a trial.
+        has_unheld_session: Whether a queued session will need the breaker later, for example after a pause.
+    """
 
     held_runs: int = 0
     next_session: SessionId | None = None
+    has_unheld_session: bool = False
     trials: frozenset[TrialProgress] = frozenset()
     secret_changed_at: datetime | None = None
 
@@ -195,14 +201,14 @@ def advance(breaker: Breaker, seen: Observation, now: datetime) -> Breaker | Non
     if isinstance(state, Trying):
         return _follow_trials(breaker, state, seen, now)
     if seen.next_session is None or isinstance(state, Counting):
-        return breaker if now - breaker.failed_at < MEMORY else None
+        return breaker if seen.has_unheld_session or now - breaker.failed_at < MEMORY else None
     return begin_trial(breaker, seen.next_session, now) if now >= state.until or seen.held_runs == 1 else breaker
 
 
 def _try_secret(breaker: Breaker, seen: Observation, changed_at: datetime, now: datetime) -> Breaker | None:
     """Start one trial for a secret that was set. It may have the same value as before, as after a periodic sync."""
     if seen.next_session is None or isinstance(breaker.state, Counting):
-        return None
+        return breaker if seen.has_unheld_session else None
     rearmed = replace(breaker, tried_at=changed_at, state=replace(breaker.state, interval=OPENING_INTERVAL))
     return begin_trial(rearmed, seen.next_session, now)
 
