@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 _PROVIDER_PROBLEMS = {
     ProviderError.AUTHENTICATION: (
         "refused their key",
-        "find the workspace with oah run show RUN, then use oah secret set NAME --workspace WORKSPACE",
+        "unless you have replaced the key, use oah secret set NAME --workspace WORKSPACE",
     ),
     ProviderError.QUOTA: ("reported an exhausted quota or budget", "raise it at the provider or gateway"),
     ProviderError.UNAVAILABLE: ("was unavailable", "check the provider's status and the workers' network"),
@@ -41,7 +41,8 @@ def check_work_health(health: documents.WorkHealth) -> Iterator[Finding]:
     """Warn about signs that are too slight to be problems, such as a single run that a provider has refused."""
     for code, (problem, hint) in _PROVIDER_PROBLEMS.items():
         if count := sum(pool["errors"].get(code, 0) for pool in health["pools"]):
-            yield warn("provider", f"{count} recent run(s) failed because the model provider {problem} ({code})", hint)
+            message = f"{count} recent run(s) failed because the model provider {problem} ({code})"
+            yield warn("provider", message, f"{hint}; oah requeue --error-code {code} --since 1h --dry-run lists them")
     if count := health["rate_limited_runs"]:
         message = f"{count} run(s) are waiting for a model provider's rate limit"
         yield warn("provider", message, "oah run show RUN prints the provider's message")

@@ -20,6 +20,7 @@ from oah.cli.supervisor.stack import free_port
 from oah.testing.fleet import Fleet
 from tests.support import eventually
 from tests.support.dashboards.reader import find_query, read_stats, save_dashboards
+from tests.support.harnesses.console import chromium
 from tests.support.harnesses.store_driver import RawDatabase
 from tests.support.plugins.warm import warm
 from tests.support.servers.prometheus import RULES, run_prometheus
@@ -129,11 +130,34 @@ class Drill:
         wait_for(find_only_alert)
         self.expect_true_overview()
         alert = wait_for(find_only_alert)
-        assert self.get("problems")["items"]
+        self.expect_one_cause()
         assert alert["labels"].items() >= labels.items()
         assert all(value in alert["annotations"]["summary"] for value in labels.values())
         save_dashboards(self.prometheus, self.directory / "incident", self.began)
         return alert
+
+    def expect_one_cause(self):
+        """The doctor, `oah top` and the console show the API's only problem, with its cause and its cure."""
+
+        def generalize(text):
+            """Counts and ages change between the readings, and `oah top` wraps its lines."""
+            return re.sub(r"[\d\s]+", "", text).lower()
+
+        def all_agree():
+            problems = self.get("problems")["items"]
+            assert len(problems) == 1, problems
+            [problem] = problems
+            for text in (self.run("oah doctor"), self.run("oah top --once"), page.get_by_role("main").inner_text()):
+                for part in (problem["summary"], *problem["commands"]):
+                    assert generalize(part) in generalize(text), f"{part!r} is not in:\n{text}"
+            return problems
+
+        with chromium() as browser:
+            page = browser.new_page()
+            page.set_default_timeout(180_000)
+            page.goto(self.run("oah console --no-open").strip())
+            page.locator("a.problem").first.wait_for()
+            wait_for(all_agree)
 
     def follow_runbook(self, alert, *, repair=lambda: None, stdin=""):
         """Run the runbook's commands. The first finds the cause, and `repair` is then any work outside OAH."""

@@ -10,6 +10,7 @@ import click
 
 from oah.cli.connection import Connection, pass_connection
 from oah.cli.output import Column, emit_json, field, format_age, json_option, print_list
+from oah.cli.unknown_pool import is_unknown_pool
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -56,6 +57,8 @@ def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str
         result: Mapping[str, object] = connection.client.pause_session(name or "")
     else:
         result = connection.client.pause(kind, name, reason=reason)
+    if kind == "pool" and is_unknown_pool(connection, name or ""):
+        click.echo(f"warning: pool '{name}' has no worker or autoscaler; check its name", err=True)
     _print_result(result, f"{kind} {name} paused" if name else "all paused", as_json=as_json)
 
 

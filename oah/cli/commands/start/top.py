@@ -123,9 +123,11 @@ def _render_problems(client: Client) -> Iterator[RenderableType]:
 
     with suppress(NotFound):  # Releases before 0.8.0 have no such list.
         problems = client.problems()
-        yield from (Text(f"! {format_cell(each['summary'])}", style="red") for each in problems[:_MAX_PROBLEMS])
-        if problems:
-            yield Text(f"{len(problems)} problem(s); oah doctor prints the commands that cure them")
+        for each in problems[:_MAX_PROBLEMS]:
+            yield Text(f"! {format_cell(each['summary'])}", style="red")
+            yield from (Text(f"  $ {format_cell(command)}") for command in each["commands"])
+        if len(problems) > _MAX_PROBLEMS:
+            yield Text(f"{len(problems)} problems; oah doctor lists all of them")
 
 
 def _format_milliseconds(value: Any) -> str:

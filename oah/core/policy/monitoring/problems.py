@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shlex
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -30,7 +31,7 @@ _MIN_WORKER_RUNS = 5
 _MAX_PEER_SHARE = 0.1
 _MAX_LISTED_RUNS = 100
 _QUARANTINE_REASONS = {
-    ATTEMPTS_EXHAUSTED: "kept losing their workers, and may have crashed them",
+    ATTEMPTS_EXHAUSTED: "lost their workers in every allowed attempt, and may have crashed them",
     TOOL_MAY_HAVE_ACTED: "lost their workers while they waited for an answer, so a tool may already have acted",
 }
 _CAUSES_OF_FAILURES = frozenset(
@@ -185,9 +186,12 @@ def _describe_effect(found: OpenBreaker, failed: Sequence[FailedRun], now: datet
     text = f"{len(failed)} run(s) failed{note}, and circuit breaker {found.breaker.circuit.id} holds"
     if held is None:
         return f"{text} 0 run(s)"
-    waited, left = (max(each // timedelta(minutes=1), 0) for each in (now - held.since, held.until - now))
+    waited = now - held.since
+    waited_minutes = max(math.ceil(waited / timedelta(minutes=1)), 1)
+    left = max((held.until - now) // timedelta(minutes=1), 0)
     return (
-        f"{text} {held.runs} run(s). They have waited for up to {waited} min, and the first hold ends in {left} min. "
+        f"{text} {held.runs} run(s). They have waited for up to {waited_minutes} min, "
+        f"and the first hold ends in {left} min. "
         f"To keep them queued after that, run `{format_command('pause', 'workspace', found.workspace)}`"
     )
 

@@ -72,7 +72,7 @@ def test_cause_of_a_failing_pool_is_an_error(endings, severity):
 def test_quarantine_states_its_reason_and_requeues_nothing_unseen():
     reasons = {"waiting_tool_manual_resume_required": 1}
     found = problems.describe_quarantine(problems.Quarantine(workspace="shop", reasons=reasons, since=at(0)))
-    assert "a tool may already have acted" in found.summary and "kept losing" not in found.summary
+    assert "a tool may already have acted" in found.summary and "may have crashed" not in found.summary
     assert found.commands[-1].endswith("--dry-run")
 
 
