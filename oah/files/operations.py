@@ -78,6 +78,13 @@ def measure(root: str, name: str) -> int:
         return os.lstat(last, dir_fd=parent).st_size
 
 
+def is_directory(root: str, name: str) -> bool:
+    """Return whether a name is a directory that no link leads to. An empty name is the root."""
+    with suppress(OSError), open_parent(root, os.path.join(name, "entry")):
+        return True
+    return False
+
+
 def find(root: str, pattern: str, limit: int) -> list[tuple[str, str, int, int]]:
     """Return up to `limit` regular files that match a glob pattern, with their real name, size and `st_mtime_ns`.
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.files.atomic import write_atomic
+from oah.files.confined import ConfinedFile, Tree
 
 LFS_FILTER = {
     "filter.lfs.process": "git-lfs filter-process",
@@ -69,16 +69,18 @@ def format_config(settings: dict[str, str]) -> bytes:
 
 def write_url_rules(home: Path, rules: bytes, user: AgentUser) -> None:
     """Replace the settings that lead to a session's mirrors. The next `configure_home` includes them."""
+    file = Tree(home, (user.uid, user.gid)).file(_URL_RULES)
     with contextlib.suppress(OSError):
         if rules:
             user.make_directory(home)
-            _replace(home / _URL_RULES, rules, user)
+            _update(file, rules)
         else:
-            (home / _URL_RULES).unlink(missing_ok=True)
+            file.remove()
 
 
 def configure_home(home: Path, config: UserGitConfig, user: AgentUser) -> None:
     """Write the configuration into a session's home, with a fallback identity. The agent's own settings are kept."""
+    tree = Tree(home, (user.uid, user.gid))
     settings = dict(config.settings)
     if user.uid is not None:  # The repository and its submodules may belong to the worker's user.
         settings["safe.directory"] = "*"
@@ -86,23 +88,22 @@ def configure_home(home: Path, config: UserGitConfig, user: AgentUser) -> None:
         user.make_directory(home)
         if config.ignore_rules:
             settings["core.excludesFile"] = "~/.gitignore-oah"
-            _replace(home / ".gitignore-oah", config.ignore_rules, user)
-        if os.path.lexists(home / _URL_RULES):
+            _update(tree.file(".gitignore-oah"), config.ignore_rules)
+        if tree.file(_URL_RULES).exists():
             settings["include.path"] = f"~/{_URL_RULES}"
-        _replace(home / ".gitconfig-oah", format_config(settings), user)
-        if not os.path.lexists(home / ".gitconfig") or _has_content(home / ".gitconfig", _FALLBACK_IDENTITY):
-            _replace(home / ".gitconfig", _GITCONFIG, user)
+        _update(tree.file(".gitconfig-oah"), format_config(settings))
+        own = tree.file(".gitconfig")
+        # A write that was interrupted leaves the file empty.
+        if not own.measure() or _has_content(own, _FALLBACK_IDENTITY):
+            own.replace(_GITCONFIG)
 
 
-def _has_content(path: Path, content: bytes) -> bool:
-    try:
-        with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW | os.O_NONBLOCK)) as file:
-            return file.read(len(content) + 1) == content
-    except OSError:
-        return False
+def _has_content(file: ConfinedFile, content: bytes) -> bool:
+    with contextlib.suppress(OSError), file.open() as opened:
+        return opened.read(len(content) + 1) == content
+    return False
 
 
-def _replace(path: Path, content: bytes, user: AgentUser) -> None:
-    """Write a file without following a link that the agent may have put in its place."""
-    if not _has_content(path, content):
-        write_atomic(path, content, mode=0o600, durable=False, prepare=user.give)
+def _update(file: ConfinedFile, content: bytes) -> None:
+    if not _has_content(file, content):
+        file.replace(content)

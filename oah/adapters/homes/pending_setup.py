@@ -20,6 +20,7 @@ from pathlib import Path
 from oah.adapters.homes.layout import discard, resolve_path, sidecar
 from oah.adapters.homes.snapshots.scan import walk_position
 from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.files.operations import is_directory
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,7 +69,7 @@ class PendingSetup:
         """
         self._held.mkdir(mode=0o700)
         for number, path in enumerate(note.held):
-            if _is_plain_directory(staged, path):
+            if is_directory(str(staged), path):
                 (staged / path).rename(self._held / str(number))
         _copy_own_files(staged, self._copies, shared, user)
         self._listing.write_text(json.dumps(list(_list_paths(staged, skipped=()))), encoding="ascii")
@@ -99,7 +100,7 @@ class PendingSetup:
         for number, path in enumerate(note.held):
             if not os.path.lexists(held := self._held / str(number)):
                 continue
-            if not _is_plain_directory(root, os.path.dirname(path)):
+            if not is_directory(str(root), os.path.dirname(path)):
                 raise NotADirectoryError(f"the setup has replaced the parent of {path}")
             _put_back(held, root, path, installed)
         self.discard()
@@ -146,11 +147,6 @@ def _copy_own_files(root: Path, target: Path, shared: Collection[str], user: Age
     for directory, directories, files in os.walk(target):
         for name in (*directories, *files):
             user.give_link(os.path.join(directory, name))
-
-
-def _is_plain_directory(root: Path, path: str) -> bool:
-    """Return whether a path is a directory that no link leads to."""
-    return (root / path).is_dir() and (root / path).resolve() == root.resolve() / path
 
 
 def _put_back(source: Path, root: Path, path: str, installed: Collection[str]) -> None:
