@@ -104,6 +104,21 @@ def test_invalid_agent_report_is_rejected(agent: Agent, word: str, body: dict[st
     assert "code" in answer.json()
 
 
+def test_secret_is_masked_in_everything_that_an_agent_reports(api: Deployment) -> None:
+    client, secret = api.client(), "a-dummy-password-91"
+    client.set_secret("DB", secret)
+    session = client.create_session("shell", env={"DB": {"secret": "DB"}})["id"]
+    run = client.submit(session, "x")["id"]
+    agent = Agent(api, api.start(session))
+    with agent.http:
+        agent.say("steps", name=f"use {secret}", data={"command": [secret]}).raise_for_status()
+        agent.say("steps", state="finished", number=1, data={"output": secret}).raise_for_status()
+        agent.say("progress", text=f"sent {secret}").raise_for_status()
+        agent.say("wait", reason=f"is {secret} right?").raise_for_status()
+    shown = str([client.run(run), client.steps(run), api.store.events.list_events(session, after=0, limit=100)])
+    assert secret not in shown and all(f"{word} *" in shown for word in ("use", "sent", "is"))
+
+
 def test_progress_and_waiting(api: Deployment, agent: Agent) -> None:
     reported = agent.say("progress", text="half way", percent=50)
     assert reported.status_code == 202 and reported.json()["event"] > 0

@@ -21,6 +21,14 @@ def test_session_uses_priority_of_first_run(store_driver: StoreDriver) -> None:
     assert store_driver.settle(store_driver.start()).priority == 0
 
 
+def test_priority_does_not_reorder_a_session(store_driver: StoreDriver) -> None:
+    submitted = [store_driver.submit(priority=priority).id for priority in (-100, 0, 100)]
+    for run_id in submitted:
+        started = store_driver.start()
+        assert started.run.id == run_id
+        store_driver.settle(started)
+
+
 def test_a_run_keeps_its_priority_over_retries_and_recoveries(store_driver: StoreDriver) -> None:
     run = store_driver.submit(priority=3).id
     store_driver.start()
