@@ -23,6 +23,7 @@ from oah.adapters.agents.version_probe import VersionProbe
 from oah.adapters.forge.pull_requests import HttpForge
 from oah.adapters.git.exchange import GitExchange
 from oah.adapters.homes.directory import DirectoryHomes
+from oah.adapters.homes.ignored_files import copy_ignored
 from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
@@ -290,7 +291,7 @@ def build_worker_context(
         spares=spares,
         keeps_spares=may_keep_spares(settings),
         diffs=changes,
-        exchanges=partial(GitExchange, changes),
+        exchanges=partial(GitExchange, changes, copy_ignored),
         place=homes.mark(),
         cleanup=build_local_home_cleanup(resources),
         free_disk_space=build_disk_eviction(resources, homes, spares, lambda name: profile_rules(name).home),

@@ -1,67 +1,120 @@
 """Move files between a lead and its children with git.
 
-A child gets one tree as a pack, and returns its session diff. The lead's home keeps each child's last applied patch,
-which is the base of the next merge. A checkpoint therefore restores that record together with the files.
+Each task brings the child a pack with the lead's commit and files. The child returns its session diff, which starts at
+those files. The lead's home has a record of each child's last applied change, so a checkpoint restores it together with
+the files. That record only says what to look for. The lead's files decide whether they still have the change.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
-import os
-import shlex
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+import re
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.git.command import name_start_ref
-from oah.adapters.git.diffs import GitBaseline, GitChanges, find_top
-from oah.adapters.git.user_config import read_user_config
+from oah.adapters.git.child_checkout import ChildCheckout
+from oah.adapters.git.diffs import GitChanges, find_top
+from oah.adapters.git.staging import Staging, read_blob
 from oah.adapters.homes.layout import resolve_path
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.delegation import Delegated, Merge, SharedFiles
+from oah.core.model.sessions.delegation import LEAD, Child, Delivery, Merge, SharedFiles
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import shared_files_key
 from oah.core.parsing.patch import FilePatch, split_patch
+from oah.core.policy.delegation import workplace
+from oah.core.policy.delegation.merges import Fate, find_fates, is_withheld, name_marker
 from oah.errors import OahError
 from oah.files.confined import ConfinedFile, Tree
 from oah.ports.blobs import MAX_BYTES
 from oah.ports.homes import PreparedHome
 
+_HISTORY_COMMITS = 100
+"""The depth of the history for a child that may not be able to read its lead's repository."""
+_FILE_CLOCK = 5 if sys.platform == "linux" else time.CLOCK_REALTIME
+"""`CLOCK_REALTIME_COARSE`, for which Python has no name."""
 
-class _Staging(GitBaseline):
-    """A second private index, which leaves that of the run's diff alone."""
 
-    _SUBDIRECTORY = "exchange"
+@dataclass(frozen=True, slots=True)
+class _Applied:
+    """The part of a child's applied change that the lead's files still have.
 
-    def stage(self) -> str:
-        """Return the tree of the current files. Later commands use the private index and objects."""
-        self._create(self._redirect_writes())
-        return self._tree
+    Attributes:
+        start: The lead's tree from which the child's current change starts.
+        record: The record of the last merge from that tree, if any.
+        kept: The applied files that the lead has not taken back.
+        reworked: Those of them in which it has undone some lines.
+    """
 
-    def call(self, *words: str, stdin: bytes = b"", tolerate: tuple[int, ...] = ()) -> bytes:
-        """Run a shell function, and return its output."""
-        return self._shell(shlex.join(words), stdin=stdin, tolerate=tolerate).stdout
-
-    def patch_tree(self, tree: str, patch: bytes) -> str:
-        return self.call("patch_tree", tree, stdin=patch).decode().strip() if patch else tree
-
-    def create_storage(self) -> None:
-        self._config.user.make_directory(self._directory / "git")
-        self._directory.parent.chmod(0o711)
-        self._write_configuration()
+    start: str
+    record: dict[str, Any] = field(default_factory=dict)
+    kept: list[FilePatch] = field(default_factory=list)
+    reworked: list[str] = field(default_factory=list)
+    is_whole: bool = False
 
 
 class GitExchange:
-    """Implements `FileExchange`."""
+    """Implements `FileExchange`. `copy` is `oah.adapters.homes.ignored_files.copy_ignored`."""
 
-    def __init__(self, config: GitChanges, session: Session, run: Run, place: PreparedHome) -> None:
+    def __init__(
+        self, config: GitChanges, copy: Callable[..., list[str]], session: Session, run: Run, place: PreparedHome
+    ) -> None:
         self._config = config
+        self._copy = copy
         self._session = session
         self._run = run
         self._place = place
+        self._work_began: float | None = None
+
+    # --- for a child ---
+
+    def receive(self, name: str, files: SharedFiles | None) -> Delivery | None:
+        """See `FileExchange`."""
+        checkout = ChildCheckout(
+            open_staging=partial(self._open, Path(self._place.cwd)),
+            blobs=self._config.blobs,
+            run=self._run,
+            name=name,
+            is_clone=self._session.repository is not None,
+        )
+        return checkout.receive(files)
+
+    def copy_ignored(self, source: str, paths: Sequence[str]) -> list[str]:
+        """See `FileExchange`. Only the copying command sees a lead's own directory."""
+        user, target = self._config.user, resolve_path(self._place.cwd)
+        own = [target]
+        if user.sandbox is not None:
+            own.append(user.sandbox.authorize_cwd(source, self._session.workspace_id, self._session.id))
+        return self._copy(user, Path(source), target, paths, limit=workplace.MAX_IGNORED_BYTES, own=own)
+
+    def begin_work(self) -> None:
+        """See `FileExchange`. The clock for files lags by up to a tick, and must pass this time first."""
+        self._work_began = time.time()
+        while self._work_began - 1 < time.clock_gettime(_FILE_CLOCK) < self._work_began + 0.001:
+            time.sleep(0.001)
+
+    def list_left_behind(self) -> list[str]:
+        """See `FileExchange`."""
+        if self._work_began is None:
+            return []
+        tests = [
+            word
+            for name in workplace.DISPOSABLE_NAMES
+            for word in ("-o", "-path", f"*/{name}", "-o", "-path", f"*/{name}/*")
+        ][1:]
+        with self._open() as staging:
+            found = staging.list_paths("list_left_behind", f"{self._work_began:.6f}", *tests)
+        return sorted(each.removeprefix("./") for each in found)
+
+    # --- for a lead ---
 
     def locate(self) -> tuple[str, str]:
         """See `FileExchange`."""
@@ -71,114 +124,171 @@ class GitExchange:
 
     def read_change(self, change: DiffSummary) -> list[FilePatch]:
         """See `FileExchange`."""
-        return split_patch(self._read(change.blob)) if change.blob else []
+        return split_patch(read_blob(self._config.blobs, change.blob)) if change.blob else []
 
-    def share(self) -> SharedFiles | None:
+    def share(self, children: Sequence[Child], *, is_local: bool) -> SharedFiles | None:
         """See `FileExchange`. Children that start from the same files share one blob."""
-        if (top := find_top(self._session, self._place)) is None:
+        if find_top(self._session, self._place) is None:
             return None
-        with self._open(top) as staging:
-            tree = staging.stage()
-            key = shared_files_key(self._run.id, tree)
-            if self._config.blobs.size(key) is None:
-                pack = staging.call("g", "pack-objects", "-q", "--revs", "--stdout", stdin=f"{tree}\n".encode())
-                self._config.blobs.put(key, pack)
-        return SharedFiles(tree=tree, blob=key, directory=self.locate()[1])
+        top, directory = self.locate()
+        with self._open() as staging:
+            files = SharedFiles(tree=staging.stage(), blob="", directory=directory, merge_bases={}, reworked={})
+            for child, applied in self._find_all_applied(staging, files["tree"], children):
+                kept = staging.patch_tree(applied.start, b"".join(each.text for each in applied.kept))
+                files["merge_bases"][f"{child.name} {applied.start}"] = kept
+                files["reworked"][child.name] = applied.reworked
+            nested = staging.call("list_changed_nested").decode(errors="replace").splitlines()
+            files["changed_submodules"] = [line.partition("\t")[2] for line in nested]
+            if self._session.repository is None:
+                files["source"] = top
+                private = [each.resolve() for each in self._config.private]
+                inside = [str(each.relative_to(top)) for each in private if each.is_relative_to(top)]
+                files["ignored"], files["skipped"] = workplace.select_ignored(
+                    staging.list_paths("list_ignored"), inside
+                )
+            is_shallow = is_local and self._has_lasting_repository
+            if not self._store_pack(staging, files, 1 if is_shallow else _HISTORY_COMMITS, may_be_large=is_shallow):
+                self._store_pack(staging, files, 1, may_be_large=True)
+        return files
 
-    def receive(self, files: SharedFiles | None) -> None:
-        """See `FileExchange`."""
-        ref = name_start_ref(self._session.id)
-        with self._open(Path(self._place.cwd)) as staging:
-            if not staging.call("g", "rev-parse", "-q", "--verify", ref, tolerate=(1, 128)):
-                tree, pack = (files["tree"], self._read(files["blob"])) if files else ("", b"")
-                staging.call("receive_tree", tree, ref, stdin=pack)
+    @property
+    def _has_lasting_repository(self) -> bool:
+        """Whether the lead works in a user's repository. A session's own one is hidden, and can be evicted."""
+        return self._session.cwd is not None or self._session.worktree is not None
 
-    def apply(
-        self, child: SessionId, delegated: Delegated, change: DiffSummary, forbids: Callable[[str], bool]
-    ) -> Merge:
+    def _store_pack(self, staging: Staging, files: SharedFiles, depth: int, *, may_be_large: bool) -> bool:
+        """Complete `files` with a history of this depth. Return False if that is too large for the blob store."""
+        described = staging.call("describe_history", str(depth)).decode(errors="replace")
+        files["head"], files["branch"], git_directory, *lines = described.splitlines()
+        if self._has_lasting_repository:
+            files["git_directory"] = git_directory
+        parents = {commit: rest for commit, *rest in map(str.split, lines)}
+        files["history_ends"] = [each for each in parents if not (parents[each] and parents.keys() >= {*parents[each]})]
+        content = [files["tree"], *files["merge_bases"].values(), *parents]
+        name = hashlib.sha256(repr((content, files["branch"], files.get("ignored"))).encode()).hexdigest()[:40]
+        files["blob"] = shared_files_key(self._run.id, name)
+        if self._config.blobs.size(files["blob"]) is None:
+            pack = staging.call("pack_without_history", *content)
+            if len(pack) > MAX_BYTES and not may_be_large:
+                return False
+            self._config.blobs.put(files["blob"], pack)
+        return True
+
+    def apply(self, child: Child, change: DiffSummary, forbids: Callable[[str], bool]) -> Merge:
         """See `FileExchange`."""
-        record, earlier = self._read_record(child)
         parts = self.read_change(change)
-        withheld = [each.path for each in parts if forbids(each.path) or forbids(each.old_path or each.path)]
-        patch = b"".join(each.text for each in parts if each.path not in withheld)
-        merged, conflicts = self._merge(delegated, earlier, patch)
-        is_repeat = bool(record) and patch == earlier and not (merged or conflicts)
-        if patch == earlier:
-            conflicts += [each for each in record.get("conflicts", []) if each not in (*merged, *conflicts)]
-        header = json.dumps({"digest": change.digest, "conflicts": conflicts})
-        self._locate_record(child).replace(f"{header}\n".encode() + patch)
-        return Merge(merged=merged, conflicts=conflicts, withheld=withheld, is_repeat=is_repeat)
-
-    def find_applied(self, child: SessionId) -> str | None:
-        """See `FileExchange`."""
-        digest = self._read_record(child)[0].get("digest")
-        return digest if isinstance(digest, str) and digest.isalnum() else None
-
-    def list_unresolved(self, child: SessionId, name: str) -> list[str]:
-        """See `FileExchange`."""
-        conflicts = self._read_record(child)[0].get("conflicts")
-        if not (conflicts and isinstance(conflicts, list) and (top := find_top(self._session, self._place))):
-            return []
-        search = (
-            "g",
-            "--literal-pathspecs",
-            "grep",
-            "--no-index",
-            "-lz",
-            f"^>>>>>>> {name}",
-            "--",
-            *map(str, conflicts),
+        with self._open() as staging:
+            current = staging.stage()
+            applied = self._find_applied(staging, current, child)
+            # The merge follows a file that the lead has renamed.
+            renames = staging.list_paths("g", "diff-tree", "-r", "-z", "-M", "--diff-filter=R", applied.start, current)
+            closed = {old for old, new in zip(renames[1::3], renames[2::3], strict=True) if forbids(new)}
+            withhold = partial(is_withheld, forbids=lambda path: path in closed or forbids(path))
+            allowed = [each for each in parts if not withhold(each)]
+            base, version = (
+                staging.patch_tree(applied.start, b"".join(each.text for each in files if not withhold(each)))
+                for files in (applied.kept, allowed)
+            )
+            touched = staging.merge(base, version, labels=("yours", child.name))
+        marked = {each.path for each in allowed if f"\n+{name_marker(LEAD)}".encode() in each.text}
+        conflicts = [each.path for each in touched if each.has_conflict or each.path in marked]
+        merged = [each.path for each in touched if each.path not in conflicts]
+        earlier = applied.record
+        if is_same := bool(earlier) and earlier.get("digest") == change.digest:
+            conflicts += [each for each in earlier.get("conflicts", []) if each not in (*merged, *conflicts)]
+        withheld = [each.path for each in parts if each not in allowed]
+        before = {**earlier.get("before", {}), **{each.path: each.old for each in touched}}
+        record: dict[str, Any] = {"digest": change.digest, "base": applied.start, "blob": change.blob, "before": before}
+        record |= {"conflicts": conflicts, "withheld": withheld}
+        self._locate_record(child.session.id).replace(json.dumps(record).encode() + b"\n")
+        is_repeat = is_same and not touched
+        return Merge(
+            merged=merged, conflicts=conflicts, withheld=withheld, is_repeat=is_repeat, reworked=applied.reworked
         )
-        with self._open(top) as staging:
-            return staging.call(*search, tolerate=(1,)).decode(errors="replace").split("\0")[:-1]
+
+    def find_applied(self, children: Sequence[Child], *, inspects: bool) -> dict[SessionId, str]:
+        """See `FileExchange`."""
+        records = {each.session.id: self._read_record(each)[0] for each in children}
+        digests = {child: record["digest"] for child, record in records.items() if record.get("digest")}
+        if digests and inspects:
+            with self._open() as staging:
+                for child, applied in self._find_all_applied(staging, staging.stage(), children):
+                    if not applied.is_whole:
+                        digests.pop(child.session.id, None)
+        return digests
+
+    def list_unresolved(self, child: Child) -> list[str]:
+        """See `FileExchange`."""
+        conflicts = self._read_record(child, of_any_base=True)[0].get("conflicts")
+        if not (conflicts and isinstance(conflicts, list) and find_top(self._session, self._place)):
+            return []
+        markers = f"^({name_marker(child.name)}|{name_marker(LEAD)})"
+        with self._open() as staging:
+            search = ("--literal-pathspecs", "grep", "--no-index", "-lzE", markers, "--", *map(str, conflicts))
+            return staging.list_paths("g", *search, tolerate=(1,))
 
     def forget_applied(self, child: SessionId) -> None:
         """See `FileExchange`."""
         with suppress(FileNotFoundError):
             self._locate_record(child).remove()
 
-    def _merge(self, delegated: Delegated, earlier: bytes, patch: bytes) -> tuple[list[str], list[str]]:
-        """Return the paths that were merged, and those with a conflict."""
-        if (top := find_top(self._session, self._place)) is None:
+    def _find_all_applied(
+        self, staging: Staging, current: str, children: Sequence[Child]
+    ) -> Iterator[tuple[Child, _Applied]]:
+        """Inspect the children that have a record, unless retention has removed the files that it refers to."""
+        for child in children:
+            base = workplace.find_base(child)
+            if self._read_record(child)[0] and (base is None or self._config.blobs.size(base["blob"]) is not None):
+                yield child, self._find_applied(staging, current, child)
+
+    def _find_applied(self, staging: Staging, current: str, child: Child) -> _Applied:
+        if (base := workplace.find_base(child)) is None:
+            start = staging.call("g", "mktree").decode().strip()
+            if child.change is not None and child.change.base not in (None, start):
+                raise OahError(f"the files from which {child.name} started are unknown; delegate to it again")
+        else:
+            start = base["tree"]
+            staging.call("g", "unpack-objects", "-q", stdin=read_blob(self._config.blobs, base["blob"]))
+        record, patch = self._read_record(child)
+        if record.get("blob"):
+            stored = self._config.blobs.get(record["blob"]) or b""
+            # The lead can edit its record, and must not read another blob through it.
+            patch = stored if hashlib.sha256(stored).hexdigest() == record.get("digest") else b""
+        files = [each for each in split_patch(patch) if each.path not in record.get("withheld", ())]
+        if not files:
+            return _Applied(start, record, is_whole=True)
+        version = staging.patch_tree(start, b"".join(each.text for each in files))
+        original = {each.path: each.old for each in staging.compare(start, version)}
+        before = record.get("before", {})
+        reset = {
+            each.path
+            for each in staging.compare(version, current)
+            if each.new in (original.get(each.path), before.get(each.path))
+        }
+        edits = split_patch(
+            staging.call("g", "diff-tree", "-p", "-M", "--no-ext-diff", "--no-textconv", version, current)
+        )
+        fates = find_fates(files, edits, reset, fits=lambda file: staging.accepts(current, file.text))
+        kept = [each for each, fate in zip(files, fates, strict=True) if fate is not Fate.TAKEN_BACK]
+        reworked = [each.path for each, fate in zip(files, fates, strict=True) if fate is Fate.REWORKED]
+        return _Applied(start, record, kept, reworked, is_whole=kept == files)
+
+    def _open(self, top: Path | None = None) -> AbstractContextManager[Staging]:
+        if (top := top or find_top(self._session, self._place)) is None:
             raise OahError("your directory is in no git repository; run `git init` first")
-        with self._open(top) as staging:
-            current = staging.stage()
-            if files := delegated["files"]:
-                staging.call("g", "unpack-objects", "-q", stdin=self._read(files["blob"]))
-            start = files["tree"] if files else staging.call("g", "mktree").decode().strip()
-            if patch == earlier:  # A repeat brings back only the files that the lead has reset.
-                changed = os.fsdecode(staging.call("g", "diff-tree", "-r", "-z", "--name-only", start, current)).split(
-                    "\0"
-                )
-                earlier = b"".join(each.text for each in split_patch(earlier) if each.path in changed)
-            trees = (staging.patch_tree(start, each) for each in (earlier, patch))
-            fields = os.fsdecode(staging.call("merge_trees", *trees, delegated["name"])).split("\0")
-        conflicts = [path for status, path in zip(fields[::2], fields[1::2], strict=False) if status == "U"]
-        return [path for path in fields[1::2] if path not in conflicts], conflicts
-
-    @contextmanager
-    def _open(self, top: Path) -> Iterator[_Staging]:
-        user_config = read_user_config(self._config.search_path, top)
-        staging = _Staging(self._config, self._session, self._run, self._place, top, user_config)
-        try:
-            staging.create_storage()
-            yield staging
-        finally:
-            staging.discard()
-
-    def _read(self, key: str) -> bytes:
-        if (content := self._config.blobs.get(key)) is None:
-            raise OahError(f"the blob {key} is missing: it has expired, or the workers do not share a blob store")
-        return content
+        return Staging.open(self._config, self._session, self._run, self._place, top)
 
     def _locate_record(self, child: SessionId) -> ConfinedFile:
         user = self._config.user
         return Tree(Path(self._place.home), (user.uid, user.gid)).file(f".oah-applied-{child}")
 
-    def _read_record(self, child: SessionId) -> tuple[dict[str, Any], bytes]:
+    def _read_record(self, child: Child, *, of_any_base: bool = False) -> tuple[dict[str, Any], bytes]:
+        """Return the record unless a later task has started from newer files. Release 0.8.0 appended the patch."""
         try:
-            with self._locate_record(child).open() as file:
+            with self._locate_record(child.session.id).open() as file:
                 header, _, patch = file.read(MAX_BYTES).partition(b"\n")
-            return dict(json.loads(header)), patch
+            record = dict(json.loads(header))
         except (FileNotFoundError, TypeError, ValueError):
             return {}, b""
+        is_current = of_any_base or workplace.is_base(child, record.get("base"))
+        return (record, patch) if is_current and re.fullmatch(r"\w*", str(record.get("digest") or "")) else ({}, b"")

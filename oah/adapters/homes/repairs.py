@@ -6,7 +6,7 @@ import contextlib
 import os
 import re
 import stat
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 from functools import partial
 from pathlib import Path
@@ -33,10 +33,11 @@ def remove_git_locks(directory: Path) -> None:
             os.unlink(entry.name, dir_fd=entry.parent)
 
 
-def relocate_references(root: Path, moves: Mapping[str, str], user: AgentUser) -> None:
+def relocate_references(root: Path, moves: Mapping[str, str], user: AgentUser, *, only: Sequence[str] = ("",)) -> None:
     """Point links, nested git worktrees and Python environments in a restored directory at the session's new paths.
 
-    Otherwise those of a fork would lead to its source's files. No agent can reach `root` yet.
+    Otherwise those of a fork would lead to its source's files. No agent can reach `root` yet. `only` limits the change
+    to some paths below it.
     """
     paths = {os.fsencode(old): os.fsencode(new) for old, new in moves.items() if old != new}
     if not paths:
@@ -44,7 +45,8 @@ def relocate_references(root: Path, moves: Mapping[str, str], user: AgentUser) -
     paths = {new: new for new in paths.values()} | paths  # A new path may start with an old one.
     old_paths = re.compile(rb"(?:%b)(?![\w-])" % b"|".join(map(re.escape, sorted(paths, key=len, reverse=True))))
     relocated = partial(old_paths.sub, lambda match: paths[match[0]])
-    for entry in walk(root, names=("node_modules",)):
+    starts = tuple(each and f"{each}/" for each in only)
+    for entry in (each for each in walk(root, names=("node_modules",)) if f"{each.path}/".startswith(starts)):
         with contextlib.suppress(PermissionError):  # write-protected entries stay as they are
             if stat.S_ISLNK(entry.status.st_mode):
                 path = root / entry.path

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from oah.adapters.homes.archive import unpack_archive
 from oah.adapters.homes.config import HomeDirectories
+from oah.adapters.homes.ignored_files import PARTIAL_COPY
 from oah.adapters.homes.layout import discard, is_gathered, scatter, sidecar, staging
 from oah.adapters.homes.pending_setup import PendingSetup
 from oah.adapters.homes.rebuild import Rebuild
@@ -22,9 +23,11 @@ from oah.adapters.homes.snapshots.scan import TreeRules, TreeTooLarge
 from oah.adapters.homes.snapshots.shared_bases import claim_bases
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.snapshots.writer import save_tree
+from oah.core.model.sessions.delegation import read_delegated
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.artifact import is_checkpoint_key
 from oah.core.model.storage.home import FileWarning, FileWarningCode, HomeMode, HomeRules, Worktree
+from oah.core.policy.delegation.workplace import list_copied_paths
 from oah.core.policy.storage.snapshots import HOME_CACHES, HOME_SECRETS, may_hold_work
 from oah.errors import AgentError
 from oah.files.atomic import write_atomic
@@ -333,11 +336,14 @@ class SessionTrees:
                 unlisted=HOME_SECRETS,
                 uid=config.uid,
             )
+        ignored: tuple[str, ...] = () if self.worktree is None else (".git",)  # it points into this host's repository
+        if (delegated := read_delegated(self._session)) is not None:
+            ignored += (PARTIAL_COPY, *list_copied_paths(delegated))
         return TreeRules(
             limit=config.work_limit,
             setting="OAH_LIMITS__WORK_BYTES",
             exclude=config.work_exclude if name == WORK else (),
-            ignore=() if self.worktree is None else (".git",),  # it points into this host's repository
+            ignore=ignored,
             uid=config.uid,
         )
 

@@ -418,6 +418,11 @@ _WORKERS = (
         outcome=frozenset({"ok", "error"}),
     ),
     counter(
+        "oah_delegation_gaps_total",
+        "Warnings about files that did not reach a child or its lead as they were",
+        direction=frozenset({"to_child", "to_lead"}),
+    ),
+    counter(
         "oah_agent_protocol_warnings_total",
         "An agent program's warnings, its unknown requests, and reports or answers that were lost",
         profile=None,

@@ -46,7 +46,7 @@ def diff_document(diff: DiffSummary | None) -> documents.DiffSummary | None:
     """Serialize the size of a diff."""
     if diff is None:
         return None
-    fields = {name: value for name, value in asdict(diff).items() if name not in ("blob", "digest")}
+    fields = {name: value for name, value in asdict(diff).items() if name not in ("blob", "digest", "base")}
     return cast("documents.DiffSummary", fields)
 
 

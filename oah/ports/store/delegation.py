@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.delegation import Child
+from oah.core.model.sessions.delegation import Child, SharedFiles
 from oah.core.model.sessions.session import Session
 from oah.core.policy.delegation.waits import WaitEnd
 from oah.ports.store.sessions.children import ParentAttempt
@@ -64,8 +64,12 @@ class DelegationStore(Protocol):
         """Return whether the lead has been sent the result of a child's run."""
         ...
 
-    def record_applied(self, child: SessionId, digest: str | None) -> None:
-        """Record which change a lead's session has. This is only a copy of the record in its home."""
+    def offer_files(self, child: Child, files: SharedFiles) -> None:
+        """Let a child's next run start from these files of its lead."""
+        ...
+
+    def record_applied(self, child: Child, digest: str | None) -> None:
+        """Record which change a lead's files had when its worker last inspected them."""
         ...
 
     def list_children_to_close(self, lead: SessionId | None) -> list[SessionId]:

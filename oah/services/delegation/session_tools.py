@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, assert_never
 
 from oah.core.dialogue.input.message_format import format_agent_messages
@@ -10,7 +10,15 @@ from oah.core.model.access.actor import of_run
 from oah.core.model.ids import SessionId
 from oah.core.model.messaging.message import Sender
 from oah.core.model.runs.run import Run, RunStatus
-from oah.core.model.sessions.delegation import LEAD, Child, ChildState, Delegated, find_lead, read_delegated
+from oah.core.model.sessions.delegation import (
+    LEAD,
+    Child,
+    ChildState,
+    Delegated,
+    SharedFiles,
+    find_lead,
+    read_delegated,
+)
 from oah.core.model.sessions.session import SessionState
 from oah.core.policy.delegation import texts
 from oah.core.policy.delegation.child_fields import derive_delegate
@@ -38,6 +46,7 @@ class SessionTools(Tools):
         self._scope = scope
         self._own = scope.own
         self._fence = fence
+        self._is_lead = lead == scope.own.id
 
     @property
     def offer(self) -> Offer:
@@ -61,15 +70,43 @@ class SessionTools(Tools):
         place = "on a copy of your files" if answer["files"] else "without your files, which are in no git repository"
         return f"Started {name} ({agent}) {place}. Use wait for its result."
 
-    def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str:
+    def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str | Pending:
         started_at = self._store.runs.get_run(self._fence.run_id, None).started_at
         is_untouched = child.run is not None and started_at is not None and child.run.created_at < started_at
         if earlier and earlier.status is RunStatus.COMPLETED and is_untouched:
             # An earlier attempt made this call, and the restored conversation lacks it.
             return f"You gave this task before an interruption. {texts.describe_result(child.name, earlier)}"
+        files = self._offer_files([child])
+        if isinstance(files, Pending):
+            return files
         self._prepare(child)
         self._give_task(child.session.id, task)
-        return f"{child.name} has the task, and keeps its own conversation and files. Use wait for its result."
+        return texts.describe_next_task(child.name, files)
+
+    def _prepare_waking(self, names: Sequence[str]) -> Pending | None:
+        children = self._list_children() if self._is_lead else []
+        idle = [each for each in children if each.name in names and each.state is ChildState.IDLE]
+        files = self._offer_files(idle) if idle else None
+        return files if isinstance(files, Pending) else None
+
+    def _offer_files(self, children: Sequence[Child]) -> SharedFiles | Pending | None:
+        """Let the next run of each child start from the lead's current files."""
+        answer = self._ask_worker({"children": [each.name for each in children]})
+        if isinstance(answer, Pending):
+            return answer
+        files: SharedFiles | None = answer["files"]
+        if files is not None:
+            for child in children:
+                self._store.delegation.offer_files(child, files)
+        return files
+
+    def _list(self) -> str | Pending:
+        """Let the worker first check whether the lead's files still have the applied changes."""
+        if self._is_lead and any(each.applied or each.has_unapplied_change for each in self._list_children()):
+            answer = self._ask_worker({"inspect": True})
+            if isinstance(answer, Pending):
+                return answer
+        return super()._list()
 
     def _give_task(self, child: SessionId, task: str) -> None:
         run = self._store.runs.get_run(self._fence.run_id, None)
@@ -106,7 +143,7 @@ class SessionTools(Tools):
             case Deadlock():
                 raise Conflict(texts.describe_deadlock(end), code="delegation_deadlock")
             case NothingToAwait():
-                return texts.NO_WORK if self._lead == self._own.id else "No message can arrive now. End your turn."
+                return texts.NO_WORK if self._is_lead else "No message can arrive now. End your turn."
             case _:
                 assert_never(end)
 

@@ -7,7 +7,7 @@ No tool blocks. One that has no result yet returns `Pending`, and is called agai
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -103,13 +103,15 @@ class Tools(ABC):
         require_name(name)
         return name
 
-    def _send(self, to: str, text: str) -> str:
+    def _send(self, to: str, text: str) -> str | Pending:
         recipients = self._list_recipients()
         if not recipients or to not in (*recipients, EVERYONE):
             raise NotFound(f"no other agent is named {to[:50]!r}", hint=f"known: {', '.join(recipients) or 'none'}")
         names = [name for name in recipients if self._is_own(name)] if to == EVERYONE else [to]
         if not names:
             raise NotFound("this conversation has no children", hint=f"known: {', '.join(recipients)}")
+        if (pending := self._prepare_waking(names)) is not None:
+            return pending
         failures = {name: error for name in names if (error := self._try_sending(name, recipients[name], text))}
         if len(failures) == len(names):
             raise failures[names[0]]
@@ -135,7 +137,7 @@ class Tools(ABC):
         [sent] = mailboxes.send([message])
         return sent if isinstance(sent, RequestError) else None
 
-    def _list(self) -> str:
+    def _list(self) -> str | Pending:
         sees_files = self._sender.session_id is not None
         lines = (texts.describe_child(child, sees_files=sees_files) for child in self._list_children())
         return "\n".join(lines) or "There are no children yet."
@@ -213,11 +215,15 @@ class Tools(ABC):
     def _prepare(self, child: Child) -> None:  # noqa: B027 - a key's children need nothing
         """Make an existing child ready for more work."""
 
+    def _prepare_waking(self, names: Sequence[str]) -> Pending | None:
+        """Give the files to those recipients of a message that have finished. A key has no files."""
+        return None
+
     @abstractmethod
     def _start(self, name: str, task: str, settings: Mapping[str, str]) -> str | Pending: ...
 
     @abstractmethod
-    def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str:
+    def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str | Pending:
         """Give a child another task. `earlier` is its finished run with the same text."""
 
     @abstractmethod

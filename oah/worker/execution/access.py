@@ -204,7 +204,7 @@ class SessionAccess:
 
 
 def _add_user(access: Access, user: UserEnvironment | None, *, has_bound_key: bool) -> Access:
-    """Let the command's own session run as its user. Children and forks do not, because the API creates them."""
+    """Let the command's own session and a lead's child run as their user. Sessions that a request creates do not."""
     if user is None or access.caller is None or access.caller.session_id != access.session.id:
         return access
     if (has_bound_key or access.networks is not None) and not user.is_explicit:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from weakref import WeakKeyDictionary
 
@@ -19,7 +19,8 @@ from oah.core.model.runs.report import EMPTY_REPORT, RunReport
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.model.sessions.project_config import NO_CONFIG, TrustedConfig
 from oah.core.model.storage.checkpoint import OpenTurn
-from oah.core.options import AUTOMATIC_REVIEW
+from oah.core.options import AUTOMATIC_REVIEW, DELEGATED
+from oah.core.policy.delegation.workplace import move_variables
 from oah.core.policy.sessions.path_rules import anchor_in_copy
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentFactory, AgentKind, AgentSpec, TurnResult
@@ -278,6 +279,8 @@ class AttemptAgent:
         options = session.options
         if self.instructions:
             options = {**options, "instructions": self.instructions}
+        if home is not None and DELEGATED in options:
+            access = _use_own_tools(access, home.cwd)
         spec = launcher.begin_spec(access, home)(
             profile=session.lane.profile,
             attempt=attempt,
@@ -369,9 +372,18 @@ class AttemptAgent:
             raise AgentError("the agent's process tree could not be killed", code="agent_unkillable")
 
 
+def _use_own_tools(access: Access, top: str) -> Access:
+    """Point a child's variables at its copy of the user's checkout. The user's `PATH` follows, to find the program."""
+    if (original := access.original) is None:
+        return access
+    user = access.user and replace(access.user, variables=move_variables(access.user.variables, original, top))
+    directories = (*move_variables({"PATH": access.path}, original, top)["PATH"].split(":"), *access.path.split(":"))
+    return replace(access, user=user, path=":".join(dict.fromkeys(directories)))
+
+
 def _launch_settings(access: Access) -> tuple[object, ...]:
-    """Return the settings whose change needs a new process. A repository's definition is read for each run."""
-    options = {**access.session.options, "repository": None}
+    """Return the settings whose change needs a new process. A repository and a lead's files are read for each run."""
+    options = {**access.session.options, "repository": None, DELEGATED: None}
     return options, access.caller, access.path, access.user, access.configuration, access.config_source, access.network
 
 

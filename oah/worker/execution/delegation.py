@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -15,12 +15,13 @@ from oah.core.dialogue.trusted_config import add_permissions
 from oah.core.dialogue.user_settings import parse_json_settings
 from oah.core.model.runs.question import Question
 from oah.core.model.runs.run import RunStatus
-from oah.core.model.runs.turn import FollowUp
-from oah.core.model.sessions.delegation import MAX_MESSAGES, Child, Merge, read_delegated
+from oah.core.model.runs.turn import FollowUp, Turn
+from oah.core.model.sessions.delegation import MAX_MESSAGES, Child, Delivery, Merge, SharedFiles, read_delegated
 from oah.core.model.sessions.session import Session
 from oah.core.policy.delegation import texts
-from oah.core.policy.delegation.merges import EditLimits
+from oah.core.policy.delegation.merges import EditLimits, is_withheld
 from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait, WaitEnd
+from oah.core.policy.delegation.workplace import list_shared_environments
 from oah.core.policy.runs.auto_answer import Rules
 from oah.core.policy.sessions.path_rules import Original, anchor_in_copy
 from oah.errors import AgentError, Conflict, LeaseError, OahError, RequestError, Unavailable
@@ -31,6 +32,7 @@ from oah.ports.file_exchange import OpenExchange
 from oah.ports.store.delegation import DelegationStore, Pending
 from oah.ports.store.fleet.commands import WorkerCommand
 from oah.ports.store.protocol import RunStore
+from oah.ports.telemetry import Telemetry
 from oah.ports.workdir import LocalDirectories
 from oah.worker.context import ProfileRules
 from oah.worker.execution.agent_launcher import NO_PROJECT
@@ -55,6 +57,7 @@ class DelegationServices:
     exchanges: OpenExchange
     directories: LocalDirectories
     answer_rules: Callable[[Session], Rules]
+    telemetry: Telemetry
 
 
 class AttemptDelegation:
@@ -77,27 +80,69 @@ class AttemptDelegation:
         self._run = control.assignment.started.run
         self._exchange = services.exchanges(files.session, self._run, files.home)
         self._has_ended = False
+        self._briefing = ""
+        self._first_turn: Turn | None = None
         self.project = NO_PROJECT
 
-    def prepare_files(self) -> None:
-        """Give a child its lead's files, or find out which changes a lead's files have. Raises OahError."""
+    def prepare_files(self, stop_agent: Callable[[], None]) -> None:
+        """Give a child its lead's files, or read which changes a lead has applied. Raises OahError."""
         try:
-            if (delegated := read_delegated(self._session)) is None:
-                self._reconcile_applied()
-            else:
-                self._services.directories.open(self._session, self._files.home)
-                self._exchange.receive(delegated["files"])
+            if (delegated := read_delegated(self._session)) is not None:
+                self._receive(delegated["name"], delegated["files"], stop_agent)
+                return
+            for child in self._list_children() if self._files.home.cwd_is_older else ():
+                self._exchange.forget_applied(child.session.id)
+            self._reconcile_applied(self._control.store.delegation, inspects=False)
         except Unavailable:
             raise
-        except (OahError, OSError) as error:
+        except (OahError, OSError, ValueError) as error:
             raise AgentError(f"cannot prepare the files for delegation: {error}", code="delegation_files") from error
 
-    def _reconcile_applied(self) -> None:
-        for child in self._list_children():
-            if self._files.home.cwd_is_older:
-                self._exchange.forget_applied(child.session.id)
-            if (applied := self._exchange.find_applied(child.session.id)) != child.applied:
-                self._control.store.delegation.record_applied(child.session.id, applied)
+    def _receive(self, name: str, files: SharedFiles | None, stop_agent: Callable[[], None]) -> None:
+        home, access = self._files.home, self._control.access
+        self._services.directories.open(self._session, home)
+        delivery = self._exchange.receive(name, files)
+        if files is None or (delivery is None and not (home.restored or home.cwd_is_older)):
+            return
+        missing = files.get("ignored", [])
+        if missing:
+            stop_agent()
+            try:
+                missing = self._exchange.copy_ignored(files["source"], missing)
+            except (OahError, OSError) as error:
+                log.warning("run %s: %s", self._run.id, error)
+        environments = []
+        if access.user is not None and access.original is not None:
+            environments = list_shared_environments(access.user.variables, access.original)
+        found = delivery or Delivery(is_first=True)  # A restored directory may have another path.
+        gaps = texts.list_gaps(name, files, found, missing=missing, environments=environments)
+        self._report_gaps("to_child", gaps)
+        if self._profile.has_model and not self._run.allows_command:
+            self._briefing = texts.brief_child(name, files, found, gaps, cwd=home.cwd)
+
+    def _report_gaps(self, direction: str, gaps: Sequence[str]) -> None:
+        for text in gaps:
+            self._warn(text)
+            self._services.telemetry.count("oah_delegation_gaps_total", direction=direction)
+
+    def begin_work(self) -> None:
+        """Note that the setup has ended, so that any later file is the agent's."""
+        if read_delegated(self._session) is not None:
+            self._exchange.begin_work()
+
+    def brief(self, turn: Turn, text: str) -> str:
+        """Return a turn's text. For a child's first turn, it also describes the files that the child has received."""
+        self._first_turn = self._first_turn or turn
+        return f"{text}\n\n{self._briefing}" if self._briefing and turn is self._first_turn else text
+
+    def _reconcile_applied(self, store: DelegationStore, *, inspects: bool) -> None:
+        """Record in SQL which changes the files have. Only an inspection makes a reverted change count again."""
+        children = store.list_children(self._session.workspace_id, self._session.id)
+        known = [each for each in children if inspects or each.applied]
+        applied = self._exchange.find_applied(known, inspects=inspects)
+        for child in known:
+            if applied.get(child.session.id) != child.applied:
+                store.record_applied(child, applied.get(child.session.id))
 
     def serve(self, command: WorkerCommand) -> None:
         """Answer a `FILES` command. This runs in its own thread, while the agent waits for its tool."""
@@ -106,24 +151,32 @@ class AttemptDelegation:
             if self._has_ended or self._control.is_interrupted():
                 return
             try:
-                is_apply = "apply" in command.data
-                answer = {"merge": self._apply(command.data)} if is_apply else {"files": self._exchange.share()}
+                answer = self._carry_out(command.data)
             except Exception as error:  # The agent would otherwise wait forever.
                 log.warning("run %s: %s", self._run.id, error, exc_info=not isinstance(error, OahError))
                 answer = {"error": self._control.access.mask.text(f"the files were not transferred: {error}")}
         with suppress(StepFailed):
             self._control.store.delegation.answer_request(command.id, answer)
 
+    def _carry_out(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        if "apply" in request:
+            return {"merge": self._apply(request)}
+        if "inspect" in request:
+            self._reconcile_applied(self._control.store.delegation, inspects=True)
+            return {"inspected": True}
+        children = [each for name in request.get("children", ()) for each in self._list_children(name)]
+        return {"files": self._exchange.share(children, is_local=self._control.access.caller is not None)}
+
     def _apply(self, request: Mapping[str, Any]) -> Merge:
         [child] = self._list_children(request["apply"])
-        delegated = read_delegated(child.session)
-        if delegated is None or child.change is None or child.change.error is not None:
+        if child.change is None or child.change.error is not None:
             raise OahError(child.change.error or "" if child.change else "the child's runs have expired")
         limits = self._read_limits(is_unasked=request.get("unasked", True), is_unrestricted=request["unrestricted"])
-        merge = self._exchange.apply(child.session.id, delegated, child.change, limits.forbids)
-        self._control.store.delegation.record_applied(child.session.id, child.change.digest)
+        merge = self._exchange.apply(child, child.change, limits.forbids)
+        self._control.store.delegation.record_applied(child, child.change.digest)
         if omitted := ", ".join(filter(None, (*merge["withheld"], child.change.warning))):
-            self._warn(f"the change of {child.name} ({child.session.id}) was applied without: {omitted}")
+            warning = f"the change of {child.name} ({child.session.id}) was applied without: {omitted}"
+            self._report_gaps("to_lead", [warning])
         return merge
 
     def _read_limits(self, *, is_unasked: bool, is_unrestricted: bool) -> EditLimits:
@@ -173,7 +226,7 @@ class AttemptDelegation:
         except (OahError, OSError) as error:
             self._warn(f"the question about the change of {name} lacks its diff: {error}")
             return question
-        edits = list_edits(each for each in files if not (forbids(each.path) or forbids(each.old_path or each.path)))
+        edits = list_edits(each for each in files if not is_withheld(each, forbids))
         return mask_question(replace(question, edits=edits), self._control.access.mask)
 
     def list_follow_ups(self, save_files: Callable[[], None]) -> Iterator[FollowUp]:
@@ -220,18 +273,16 @@ class AttemptDelegation:
             self._has_ended = True
 
     def warn_of_unapplied_work(self) -> None:
-        """Warn about children whose change the files lack, and about any remaining conflict markers."""
+        """Warn about files that a child cannot return, changes that a lead lacks, and remaining conflict markers."""
         try:
+            if left := self._exchange.list_left_behind():
+                self._report_gaps("to_lead", [texts.describe_left_behind(left, self._files.home.cwd)])
+            self._reconcile_applied(self._services.store, inspects=True)
             for child in self._services.store.list_children(self._session.workspace_id, self._session.id):
                 change = f"the change of {child.name}"
                 if child.has_unapplied_change and not self._was_warned_of(child):
-                    # `oah session apply` merges the whole change, which can conflict with an applied part.
-                    self._warn(
-                        f"the latest change of {child.name} was not applied; ask the lead to apply it"
-                        if child.applied
-                        else f"{change} was not applied; get it with: oah session apply {child.session.id}"
-                    )
-                if paths := self._exchange.list_unresolved(child.session.id, child.name):
+                    self._warn(f"{change} was not applied; get it with: oah session apply {child.session.id}")
+                if paths := self._exchange.list_unresolved(child):
                     self._warn(f"{change} has left conflict markers in {', '.join(paths)}")
         except (OahError, OSError, ValueError) as error:
             self._warn(f"cannot check whether the children's changes were applied: {error}")

@@ -114,6 +114,7 @@ class AttemptExecutor:
                 exchanges=context.exchanges,
                 directories=context.directories,
                 answer_rules=context.answer_rules,
+                telemetry=context.telemetry,
             ),
             turns=TurnRunner(
                 answer_rules=context.answer_rules,

@@ -18,6 +18,7 @@ from oah.core.dialogue.trusted_config import BranchConfig, BranchReader, name_in
 from oah.core.model.repositories.repository import GitRepository
 from oah.core.model.sessions.project_config import NO_CONFIG, ConfigSource
 from oah.core.model.watches.watch import is_review
+from oah.core.options import DELEGATED
 from oah.core.policy.repositories.publishing import describe_git_workflow
 from oah.core.policy.repositories.repository_environment import describe_situation
 from oah.core.policy.watches.review_rules import REVIEWER_INSTRUCTIONS
@@ -85,6 +86,8 @@ class AttemptProject:
         if reviews := is_review(self._tools.control.assignment.started.run):
             repository = replace(repository, check=workflow.environment.find_team_check())
             git = REVIEWER_INSTRUCTIONS
+        elif DELEGATED in self._tools.access.session.options:
+            repository = replace(repository, check=None)
         situation = describe_situation(
             repository,
             has_failed_setup=workflow.setup_failure is not None,

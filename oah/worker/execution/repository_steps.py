@@ -23,7 +23,7 @@ from oah.core.model.watches.watch import (
     read_released_commit,
     reads_review_rules,
 )
-from oah.core.options import NEEDS_RELEASE, PublishOptions
+from oah.core.options import DELEGATED, NEEDS_RELEASE, PublishOptions
 from oah.core.policy.repositories.publishing import add_setup_failure
 from oah.core.policy.runs.attempt import Done, Refused
 from oah.core.policy.runs.continuation import has_begun_turn
@@ -215,6 +215,7 @@ class AttemptRepository:
         self._started = tools.control.assignment.started
         self._run = self._started.run
         self._session = self._started.session
+        self._is_child = DELEGATED in self._session.options
         self._requeues = int((self._run.recovery or {}).get("manual_requeue_count", 0))
 
     @property
@@ -272,8 +273,8 @@ class AttemptRepository:
         )
 
     def set_up(self) -> None:
-        """Run the setup if it is needed. A first start has already done that."""
-        if self._start is None:
+        """Run the setup if it is needed. A first start has already done that, but not with a lead's files."""
+        if self._start is None or self._is_child:
             self.workflow.set_up(None, lost_directories=self._lacks_directories)
 
     def begin_turn(self) -> None:
@@ -336,6 +337,8 @@ class AttemptRepository:
         """Record the finished turn and run the check. An answer to a forge's question needs neither."""
         workflow = self.workflow
         self._clone.end_turn()
+        if self._is_child:  # Its work may be only a part of the change, so only its lead's check decides.
+            return Done.CHECK
         with self._keeping_reply():
             if workflow.change is not None:
                 workflow.change.end_turn(workflow.record)

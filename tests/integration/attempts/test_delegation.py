@@ -1,15 +1,18 @@
 """Leads and children on real workers."""
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
+from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.client import Client as OahClient
 from oah.core.model.sessions.delegation import MAX_MESSAGES
 from oah.errors import Forbidden
+from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
 from oah.services.runs.cancel import CancelChildren
 from tests.support import eventually
-from tests.support.agents.scripted_agent import failure
+from tests.support.agents.scripted_agent import CANCELLED, failure
 from tests.support.harnesses.agent_mail import NOW
 from tests.support.harnesses.api import EPOCH
 from tests.support.harnesses.delegation import OTHER, Player, call_tool, start_lead, start_worker
@@ -33,7 +36,7 @@ def test_lead_and_child_share_one_slot_and_only_the_lead_publishes(site):
     lead("send", to="parser", text="Yes.")
     lead.end("Started.", script="sed -i s/5/five/ app")
     assert answered.result().endswith("\nYes.")
-    child.end("Parsed.", script="sed -i s/9/nine/ app; git mv draft final")
+    child.end("Parsed.", script="sed -i s/9/nine/ app; mv draft final")
 
     lead = Player(site)
     assert lead.turn.text.endswith("Its reply:\nParsed.")
@@ -49,13 +52,13 @@ def test_lead_and_child_share_one_slot_and_only_the_lead_publishes(site):
 @pytest.mark.journey
 def test_apply_names_conflicts_and_merges_only_new_work(site):
     lead = start_lead(site, permissions="edit")
-    lead.shell("git init -q; echo base > a; echo base > gone; echo local > .gitignore; echo mine > local")
+    lead.shell("git init -q; echo base > a; echo base > gone; echo local > .gitignore")
     child = lead.delegate()
     assert child.turn.files == {"a", "gone", ".gitignore"}
     assert lead("apply", name="parser").startswith("error: parser has not finished")
     edits = "for f in a gone local .mcp.json; do echo theirs > $f; done; rm .gitignore; printf '\\0x' > binary"
     child.end(script=edits)
-    lead.shell("echo ours > a; rm gone")
+    lead.shell("echo ours > a; rm gone; echo mine > local")
     lead("wait")
     merged, conflicts, _, withheld = (line.rpartition(": ")[2] for line in lead("apply", name="parser").splitlines())
     assert (merged, conflicts, withheld) == (".gitignore, binary", "a, gone, local", ".mcp.json")
@@ -207,6 +210,74 @@ def test_lead_stops_a_child_and_reads_its_result_again(site):
     assert "no work of yours" in lead("stop", name="parser")
     lead.end()
     assert site.result(lead.run)["status"] == "completed"
+
+
+def test_each_task_starts_from_the_leads_files_and_only_the_leads_check_decides(site):
+    lead = start_lead(site, permissions="all", repository=site.repository(check="test -f parser -a -f tests"))
+    lead.shell("echo one >> app; git commit -qam own; echo draft >> app")
+    child = lead.delegate()
+    child.shell("git log -1 --format=%s | grep -qx own; git diff | grep -qx +draft")
+    assert "HEAD is the lead's commit" in child.turn.text
+    child.end(script="echo test > tests")
+    assert "parser has finished" in lead("wait")
+    lead("apply", name="parser")
+    lead.shell("rm tests; echo code > parser")
+    assert lead("list").endswith("; not applied")
+
+    child = lead.delegate(task="Test it.")
+    child.end(script="cat parser >> tests")
+    lead("wait")
+    assert (lead("apply", name="parser").endswith(": tests"), lead.read("tests")) == (True, "test\ncode\n")
+    lead.shell("echo more >> parser")
+    lead("send", to="parser", text="Review it.")
+    Player(site).end(script="grep -q more parser")
+    assert "no changed files" in lead("wait")
+    lead.end()
+    result = site.result(lead.run)
+    assert (result["code"], result["check"]["status"], result["warnings"]) == (None, "passed", [])
+
+
+def test_ignored_files_reach_the_child_but_not_the_blob_store(site):
+    lead = start_lead(site, permissions="edit")
+    rules = '{"permissions": {"deny": ["Edit(/LICENSE)"], "ask": ["Write(*.lock)"]}}'
+    lead.shell(f"git init -q; mkdir .claude; echo '{rules}' > .claude/settings.json")
+    lead.shell("echo '*.env' > .gitignore; echo secret > my.env")
+    child = lead.delegate()
+    child.end(script="grep -q secret my.env; touch LICENSE a.lock free report.env")
+    assert "git ignores these new files of the child" in lead("wait")
+    saved = BlobSnapshots(site.resources.blobs, 0).open(site.store.sessions.get_session("ses_2", None))
+    assert {"my.env", "free"} & {each.name for each in saved.entries("")} == {"free"}
+    assert [line.rpartition(": ")[2] for line in lead("apply", name="parser").splitlines()] == [
+        "free",
+        "LICENSE, a.lock",
+    ]
+    lead.end()
+
+
+@pytest.mark.parametrize("winner", ["end", "cancel"])
+def test_apply_that_reaches_its_worker_too_late_merges_nothing(site, winner):
+    def serve_late():
+        request = {"apply": "parser", "unrestricted": True}
+        serve(WorkerCommand(id=0, worker_id="w", kind=CommandKind.FILES, by="test", data=request))
+
+    def outlast_cancel(turn):
+        site.client.cancel(lead.run)
+        eventually(turn.control.cancel_requested)
+        serve_late()
+        return CANCELLED
+
+    lead = start_lead(site, permissions="all")
+    serve = lead.turn.control.attempt.assignment.serve_files
+    lead.shell("git init -q")
+    child = lead.delegate()
+    child.end(script="touch work")
+    site.result(child.run)
+    site.agent.will(outlast_cancel if winner == "cancel" else [])
+    lead.end()  # The child's result starts another turn.
+    assert site.result(lead.run)["status"] == ("cancelled" if winner == "cancel" else "completed")
+    if winner == "end":
+        serve_late()
+    assert not Path(lead.turn.spec.cwd, "work").exists()
 
 
 @pytest.mark.parametrize("mode", ["legacy", "2026-07-28"])

@@ -1,33 +1,138 @@
 # Shell functions that move files between a lead and its children. The caller defines `g` to run git.
 
-# Make tree $1, whose pack is on standard input, the working tree and a new commit. Ref $2 then marks that commit.
-# Without a tree, the commit is empty.
-receive_tree() {
-  if [ -e .git ]; then store='unpack-objects -q'; else store='index-pack --stdin'; g init -q -b main || return; fi
-  # shellcheck disable=SC2086 # It holds a command and its option.
-  if [ -n "$1" ]; then tree=$1; g $store >/dev/null; else tree=$(g mktree); fi || return
-  parent=$(g rev-parse -q --verify HEAD)
-  commit=$(g -c user.name=OAH -c user.email=oah@localhost commit-tree --no-gpg-sign ${parent:+-p "$parent"} \
-    -m "Start from the lead's files" "$tree") &&
-    g read-tree -u --reset "$tree" && g update-ref HEAD "$commit" && g update-ref "$2" "$commit"
+# Print the paths from standard input that are files or links.
+keep_existing() {
+  # shellcheck disable=SC2016 # The inner shell expands these.
+  xargs -0 sh -c 'for path; do if [ -f "$path" ] || [ -L "$path" ]; then printf "%s\0" "$path"; fi; done' sh
 }
 
-# Print the tree that results from tree $1 and the patch on standard input.
-patch_tree() (
-  GIT_INDEX_FILE=$GIT_INDEX_FILE.patched
-  g read-tree "$1" && g apply --cached --whitespace=nowarn && g write-tree --missing-ok
+# Print the head, the branch and the shared git directory on a line each, and then up to $1 commits with their parents.
+# A clone's child has the server's commits already.
+describe_history() {
+  head=$(g rev-parse -q --verify HEAD)
+  printf '%s\n' "$head" "$(g branch --show-current)" "$(g rev-parse --path-format=absolute --git-common-dir)"
+  [ -n "$head" ] || return 0
+  g rev-list --parents -1 HEAD && g rev-list --parents --ignore-missing --max-count="$1" HEAD --not "$BASE_REF" --
+}
+
+# Print a pack with the commits and trees that are given as arguments, and with all of their files.
+pack_without_history() {
+  g rev-list --objects --no-walk --missing=allow-any "$@" -- > "$GIT_INDEX_FILE.objects" &&
+    g pack-objects -q --stdout < "$GIT_INDEX_FILE.objects"
+}
+
+# Print the ignored files and directories, without the content of the latter.
+list_ignored() (
+  unset GIT_INDEX_FILE
+  g status --porcelain -z --no-renames --ignored=matching -unormal --ignore-submodules=all | sed -zn 's,/$,,;s/^!! //p'
 )
 
-# Merge the change from tree $1 to tree $2 into the index and the working tree. Conflict markers call that side $3.
-# Print the status letter and the path of each file that the merge has touched.
+# Print the submodules and nested repositories of tree $1 that have no checkout.
+list_empty_submodules() {
+  # shellcheck disable=SC2016 # The inner shell expands these.
+  g ls-tree -rdz "$1" | grep -z ^160000 | cut -zf2- |
+    xargs -0 sh -c 'for path; do [ -e "$path/.git" ] || printf "%s\0" "$path"; done' sh
+}
+
+# Print the files that no patch has, and that were written after the time $1. The other arguments are tests of `find`
+# for the names to skip.
+list_left_behind() {
+  since=$1; shift
+  { list_ignored; list_empty_submodules HEAD; } | sed -z 's,^,./,' |
+    xargs -0r -I '{}' find '{}' \( "$@" \) -prune -o ! -type d -newermt "@$since" -print0 | head -zn 20
+}
+
+# Store the pack on standard input in a repository, which is created if necessary.
+store_pack() {
+  { [ -e .git ] || g init -q -b main; } && { [ -z "$1" ] || g index-pack --stdin >/dev/null; }
+}
+
+# Read the history from the git directory $1 if that has the commit $2, and also copy its refs the first time.
+borrow_history() {
+  rm -f .git/objects/info/alternates
+  g --git-dir="$1" cat-file -e "$2" 2>/dev/null || return 0
+  mkdir -p .git/objects/info && printf '%s\n' "$1/objects" > .git/objects/info/alternates || return
+  [ ! -f "$1/shallow" ] || cat "$1/shallow" >> .git/shallow
+  [ -e .git/packed-refs ] ||
+    g --git-dir="$1" for-each-ref --format='%(objectname) %(refname)' refs/heads refs/remotes refs/tags > .git/packed-refs
+}
+
+# End the history at those of the given commits, and of its earlier ends, that lack a parent.
+mark_history_ends() {
+  for commit in "$@" $(cat .git/shallow 2>/dev/null); do
+    for parent in $(g cat-file commit "$commit" 2>/dev/null | sed -n '/^$/q;s/^parent //p'); do
+      g -c protocol.allow=never cat-file -e "$parent" 2>/dev/null || echo "$commit"
+    done
+  done | sort -u > .git/oah-shallow
+  if [ -s .git/oah-shallow ]; then mv .git/oah-shallow .git/shallow; else rm -f .git/oah-shallow .git/shallow; fi
+}
+
+commit_tree() {
+  g -c user.name=OAH -c user.email=oah@localhost commit-tree --no-gpg-sign "$@"
+}
+
+# Make commit $1 the head, on the branch $2 if that is given, and leave the files as they are. The index keeps the
+# submodules' commits of tree $3, because an empty directory could not show them.
+move_head() {
+  head=${1:-$(g rev-parse -q --verify HEAD || commit_tree -m "Start without files" "$(g mktree </dev/null)")}
+  [ -z "$2" ] || g symbolic-ref HEAD "refs/heads/$2" || return
+  g update-ref HEAD "$head" && g reset -q || return
+  g ls-tree -rdz "$3" | { grep -z ^160000 || :; } | g update-index -z --index-info
+}
+
+# Print the tree that results from tree $1 and the patch on standard input. Further arguments go to `git apply`.
+patch_tree() (
+  GIT_INDEX_FILE=$GIT_INDEX_FILE.patched
+  tree=$1; shift
+  g read-tree "$tree" && g apply --cached --whitespace=nowarn "$@" && g write-tree --missing-ok
+)
+
+# Merge the change from tree $1 to tree $2 into the index and the working tree. Conflict markers call these sides $3
+# and $4. Print the raw difference of each file that the merge has touched.
 merge_trees() {
   # Git would overwrite a file that it ignores.
-  # shellcheck disable=SC2016 # The inner shell expands these.
-  g diff-tree -r -z --name-only "$1" "$2" |
-    xargs -0 sh -c 'for path; do if [ -f "$path" ]; then printf "%s\0" "$path"; fi; done' sh |
-    g update-index --add -z --stdin || return
+  g diff-tree -r -z --name-only "$1" "$2" | keep_existing | g update-index --add -z --stdin || return
   ours=$(g write-tree --missing-ok) || return
-  export "GITHEAD_$ours=yours" "GITHEAD_$2=$3"
+  export "GITHEAD_$ours=$3" "GITHEAD_$2=$4"
   g -c merge.directoryRenames=false merge-recursive "$1" -- "$ours" "$2" >&2 || [ -n "$(g ls-files -u)" ] || return
-  g diff-index --cached -z --name-status "$ours"
+  g diff-index --cached -z "$ours"
+}
+
+# Settle a conflict in file $2 that has no markers with the version of tree $1. The other one gets the suffix $3.
+# Print "marked" instead if the file has a line that starts with $4.
+settle_unmarked() {
+  if grep -qs "^$4" -- "$2"; then echo marked; return; fi
+  if [ -n "$(g --literal-pathspecs ls-files -u -- "$2" | grep -a '^[0-9]* [0-9a-f]* 2')" ] && [ ! -d "$2" ]; then
+    mv -T --backup=numbered -- "$2" "$2$3" 2>/dev/null
+  fi
+  ! g cat-file -e "$1:$2" 2>/dev/null || g --literal-pathspecs restore --source="$1" -- "$2"
+}
+
+# Point the ref $1 at a commit of tree $2, whose message is on standard input.
+mark_start() {
+  commit=$(commit_tree "$2") && g update-ref "$1" "$commit"
+}
+
+# Run the text $1 of populate_worktree.sh with the git directory $2, if there is anything for it to do.
+populate() {
+  [ -f .gitmodules ] || uses_lfs || return 0
+  GIT_CONFIG_PARAMETERS="'core.hooksPath=/dev/null' 'core.fsmonitor=false' 'safe.directory=*'" \
+    sh -c "$1" populate_worktree /nonexistent "" "$2" >&2 || :
+}
+
+uses_lfs() {
+  [ -n "$(g ls-files ':(attr:filter=lfs)' | head -n 1)" ]
+}
+
+# Print the first LFS file that is only a pointer.
+has_lfs_pointers() {
+  uses_lfs && g grep -l '^version https://git-lfs' -- ':(attr:filter=lfs)' | head -n 1
+}
+
+# Print the submodules and nested repositories that are empty, or not at their commit in tree $1.
+list_other_submodules() {
+  g ls-tree -rdz "$1" | grep -z ^160000 | tr '\0' '\n' | while IFS= read -r entry; do
+    path=${entry#*"$(printf '\t')"}
+    [ -e "$path/.git" ] && [ "$(g -C "$path" rev-parse HEAD)" = "$(g rev-parse "$1:$path")" ] || printf '%s\0' "$path"
+  done
 }

@@ -1,8 +1,9 @@
 # Fill in a new worktree's LFS content and submodules from the repository's own copies, without using the network.
 # Runs in the worktree, as the agents' user. The arguments are the checkout and the user's global ignore rules.
+# A lead's child has a repository of its own, so a third argument names the git directory with those copies.
 # Prints a line for anything that stays missing.
 set -eu
-common=$(git rev-parse --path-format=absolute --git-common-dir)
+common=${3:-$(git rev-parse --path-format=absolute --git-common-dir)}
 
 checkout_lfs() {
     [ -n "$(git ls-files ':(attr:filter=lfs)' | head -n 1)" ] || return 0

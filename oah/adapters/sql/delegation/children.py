@@ -24,9 +24,11 @@ from oah.core.model.access.actor import of_run
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.messaging.mailbox import SESSION_PREFIX
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.delegation import Child, ChildState
+from oah.core.model.sessions.delegation import Child, ChildState, SharedFiles, read_delegated
 from oah.core.model.sessions.session import Session, SessionState
+from oah.core.options import DELEGATED
 from oah.core.policy.delegation.texts import describe_result, is_worth_reporting
+from oah.core.policy.delegation.workplace import offer_files
 from oah.errors import Conflict
 from oah.ports.store.delegation import Pending
 from oah.ports.store.fleet.commands import CommandKind
@@ -75,13 +77,15 @@ class DelegationRepository(Repository):
                 own = select(runs.c.id).where(runs.c.session_id == row.session_id)
                 current = connection.scalar(own.order_by(runs.c.status.not_in(ACTIVE), runs.c.position.desc()).limit(1))
                 if (session := find_session(connection, row.session_id)) is not None:
+                    change = read_last_session_diff(connection, session.id)
+                    applied, _, base = (row.applied or "").partition(" ")
                     child = Child(
                         name=row.name,
                         session=session,
                         state=ChildState(row.activity),
                         run=next(iter(load_runs(connection, runs.c.id == current)), None),
-                        change=read_last_session_diff(connection, session.id),
-                        applied=row.applied,
+                        change=change,
+                        applied=applied if applied and change and base == (change.base or "") else None,
                     )
                     children.append(child)
         return children
@@ -124,10 +128,21 @@ class DelegationRepository(Repository):
         with self._database.read() as connection:
             return connection.execute(reported).first() is not None
 
-    def record_applied(self, child: SessionId, digest: str | None) -> None:
-        """See `DelegationStore`."""
+    def offer_files(self, child: Child, files: SharedFiles) -> None:
+        """See `DelegationStore`. An active run has read the option already."""
+        with self._transaction([child.session.id]) as transaction:
+            session = find_session(transaction.connection, child.session.id)
+            if session is not None and (delegated := read_delegated(session)) and delegated["files"] != files:
+                offered = offer_files(delegated, files, child.change.base if child.change else None)
+                options = {**session.options, DELEGATED: offered}
+                transaction.connection.execute(update(sessions).filter_by(id=session.id).values(options=options))
+
+    def record_applied(self, child: Child, digest: str | None) -> None:
+        """See `DelegationStore`. The value includes the change's base, so that it lapses with a new task's change."""
+        base = child.change.base if child.change else None
+        applied = f"{digest} {base}" if digest and base else digest
         with self._database.write() as connection:
-            connection.execute(update(delegations).filter_by(session_id=child).values(applied=digest))
+            connection.execute(update(delegations).filter_by(session_id=child.session.id).values(applied=applied))
 
     def list_children_to_close(self, lead: SessionId | None) -> list[SessionId]:
         """See `DelegationStore`."""

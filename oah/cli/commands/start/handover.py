@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING
 
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.local_profiles import find_profile, stamp_program
-from oah.cli.commands.start.user_environment import UserEnvironmentReader
+from oah.cli.commands.start.user_environment import UserEnvironmentReader, needs_own_home
 from oah.cli.notices import print_once
 from oah.cli.supervisor.control import Handover
+from oah.core.model.sessions.user_environment import EnvironmentChoice
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.runtime.exec_records import ExecRecords
 
@@ -26,41 +27,50 @@ def build_handover(session: documents.Session, data_dir: Path) -> Handover:
     user = configuration = None
     distrusts = False
     inherited: set[str] = set()
+    choice = ExecRecords(data_dir).get_environment(session["id"])
     if profile is not None:
         reader = UserEnvironmentReader(session, profile)
-        user = reader.read(ExecRecords(data_dir).get_environment(session["id"]))
+        user = reader.read(choice)
         configuration = reader.configuration
         inherited = reader.entries
         distrusts = reader.distrusts_project()
         print_once(data_dir, *dict.fromkeys(reader.notices), again=not session.get("last_run"))
     caller_keys = caller.build_caller_keys(session, data_dir, program=stamp_program(profile), inherited=inherited)
-    others = [name for name in session.get("delegate_to", ()) if name != session["agent"]]
+    of_children = replace(choice, owner="") if user else EnvironmentChoice()
+    delegates = {
+        name: _read_delegate(session, name, data_dir, of_children, caller_keys if name == session["agent"] else None)
+        for name in session.get("delegate_to", ())
+    }
     caller_keys = replace(
         caller_keys,
         path=os.environ.get("PATH", ""),
         user=user,
         configuration=configuration,
         distrusts_project=distrusts,
-        delegates={name: _read_delegate(session, name, data_dir) for name in others},
+        delegates=delegates,
     )
     return Handover(session=session, caller_keys=caller_keys, variables=caller.variables(session))
 
 
-def _read_delegate(lead: documents.Session, agent: str, data_dir: Path) -> CallerKeys:
-    """Read the keys and rules that the user's own session with this agent would get. The lead's variables win."""
+def _read_delegate(
+    lead: documents.Session, agent: str, data_dir: Path, choice: EnvironmentChoice, keys: CallerKeys | None
+) -> CallerKeys:
+    """Read what the user's own session with this agent would get. The lead's variables win.
+
+    `keys` are the lead's, if it has the same agent.
+    """
     profile = find_profile(data_dir, agent)
     caller = CallerEnvironment(agent, profile)
-    has_key = (
-        profile is not None and profile.proxy is not None and not lead["env"].keys().isdisjoint(profile.proxy.keys)
-    )
-    fields = {} if has_key else caller.session_fields({**lead, "env": {}, "metadata": {}}, {}, is_child=True)
-    env = fields.get("env", {})
-    child: documents.Session = {
-        **lead,
-        "agent": agent,
-        "env": env | lead["env"],
-        "metadata": fields.get("metadata", {}),
-    }
-    distrusts = profile is not None and UserEnvironmentReader(child, profile).distrusts_project()
-    caller_keys = caller.build_caller_keys(child, data_dir, program=stamp_program(profile))
-    return replace(caller_keys, env=env, distrusts_project=distrusts)
+    child, env = lead, {}
+    if keys is None:
+        has_key = profile and profile.proxy and not lead["env"].keys().isdisjoint(profile.proxy.keys)
+        fields = {} if has_key else caller.session_fields({**lead, "env": {}, "metadata": {}}, {}, is_child=True)
+        env = fields.get("env", {})
+        child = {**lead, "agent": agent, "env": env | lead["env"], "metadata": fields.get("metadata", {})}
+    if profile is None:
+        return replace(keys or caller.build_caller_keys(child, data_dir), env=env)
+    reader = UserEnvironmentReader(child, profile, is_child=True)
+    user = None if needs_own_home(profile) else reader.read(choice)
+    keys = keys or caller.build_caller_keys(child, data_dir, program=stamp_program(profile), inherited=reader.entries)
+    distrusts = reader.distrusts_project()
+    return replace(keys, env=env, user=user, configuration=reader.configuration, distrusts_project=distrusts)

@@ -118,7 +118,7 @@ def _is_clean(mode: EnvironmentMode, session: documents.Session) -> bool:
 
 
 class UserEnvironmentReader:
-    """Reads one session's environment.
+    """Reads one session's environment, or with `is_child` that of its children.
 
     Attributes:
         notices: Sentences about what the agent does not get.
@@ -126,12 +126,13 @@ class UserEnvironmentReader:
         entries: The names of the settings that the agent gets.
     """
 
-    def __init__(self, session: documents.Session, profile: Profile) -> None:
+    def __init__(self, session: documents.Session, profile: Profile, *, is_child: bool = False) -> None:
         self.notices: list[str] = []
         self.configuration: UserConfiguration | None = None
         self.entries: set[str] = set()
         self._session = session
         self._profile = profile
+        self._is_child = is_child
 
     def read(self, choice: EnvironmentChoice) -> UserEnvironment | None:
         """Return the user's environment, or None if this command leaves the agent in a clean one."""
@@ -190,7 +191,7 @@ class UserEnvironmentReader:
         worktree = self._session.get("worktree")
         places = (variables.get("VIRTUAL_ENV", ""), *variables.get("PATH", "").split(os.pathsep))
         shared = next((each for each in places if worktree and Path(each).is_relative_to(worktree["repo"])), None)
-        if shared is None or worktree is None or Path.home().is_relative_to(worktree["repo"]):
+        if self._is_child or shared is None or worktree is None or Path.home().is_relative_to(worktree["repo"]):
             return ""
         risk = f"{shared} belongs to the main checkout, so tests may run that checkout's code instead of the worktree's"
         self.notices.append(f"warning: {risk}; install the project in the worktree, or use --repo with --setup")
@@ -213,7 +214,7 @@ class UserEnvironmentReader:
             yield from (layout.variable, layout.login_variable, layout.headers)
         if self._profile.kind == "screen":
             yield from _SCREEN_VARIABLES
-        if self._session.get("worktree"):
+        if self._session.get("worktree") or self._is_child:
             yield from _CHECKOUT_VARIABLES
 
     def _read_settings(self, owner: str) -> UserEnvironment:
@@ -275,16 +276,16 @@ class UserEnvironmentReader:
         return servers.valid
 
     def _read_local_instructions(self, layout: SettingsLayout) -> str:
-        """Return the instructions that a worktree lacks: those that git ignores, and those above the checkout."""
-        worktree = self._session.get("worktree")
-        if not worktree:
+        """Return the instructions that a copy lacks: those above the checkout, and in a worktree the ignored ones."""
+        worktree, checkout = self._session.get("worktree"), find_checkout(self._session)
+        if checkout is None or not (worktree or self._is_child):
             return ""
-        checkout = Path(worktree["repo"])
         stem = layout.directory.lstrip(".").upper()
         # The program finds the files above its worktree itself.
         parents = [each for each in reversed(checkout.parents) if not projects_directory().is_relative_to(each)]
         files = [each / name for each in parents for name in (f"{stem}.md", f"{stem}.local.md")]
-        return "\n\n".join(filter(None, map(self._read, (*files, checkout / f"{stem}.local.md"))))
+        files += [checkout / f"{stem}.local.md"] if worktree else []
+        return "\n\n".join(filter(None, map(self._read, files)))
 
     def _list_projects(self) -> list[str]:
         """Return the paths under which the program may have stored this project's servers, the likeliest first."""

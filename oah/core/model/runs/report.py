@@ -21,6 +21,7 @@ class DiffSummary:
         since_attempt: The first attempt whose changes are included.
         error: Why there is no patch. The counts are None in this case.
         warning: Git's message about files that it could not read, which the patch omits.
+        base: In the session diff of a lead's child, the lead's tree from which the patch starts.
     """
 
     blob: str | None = None
@@ -32,6 +33,7 @@ class DiffSummary:
     error: str | None = None
     warning: str | None = None
     contains_secret: bool = False
+    base: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

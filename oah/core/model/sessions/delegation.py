@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, TypedDict, cast
+from typing import Any, NotRequired, TypedDict, cast
 
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
@@ -24,29 +25,86 @@ MAX_MESSAGES = 50
 """This many messages from one agent to another during one run of their lead count as a loop."""
 
 
-class SharedFiles(TypedDict):
-    """A lead's files at one time: a git tree, the blob with its objects, and the lead's subdirectory in it."""
+class SharedTree(TypedDict):
+    """A lead's files at one time, as a git tree and the blob with its objects."""
 
     tree: str
     blob: str
+
+
+class SharedFiles(SharedTree):
+    """Everything that a task gets from its lead's directory. Release 0.8.0 wrote only the required keys.
+
+    Attributes:
+        directory: The lead's subdirectory.
+        head: The lead's commit, or an empty text before the first one.
+        history_ends: The blob's commits whose parents it lacks.
+        git_directory: The user's repository, from which a child on the same host reads the history and the submodules.
+        source: The top of the lead's working tree, unless it is a clone that the child makes too.
+        ignored: The ignored paths there that a child on the same host copies. `skipped` names the others.
+        changed_submodules: The submodules with uncommitted work, which the child does not get.
+        merge_bases: By a child's name and start tree, that tree with the part of its change that the lead has.
+        reworked: By a child's name, the files in which the lead has undone some of that part.
+    """
+
     directory: str
+    head: NotRequired[str]
+    branch: NotRequired[str]
+    history_ends: NotRequired[list[str]]
+    git_directory: NotRequired[str]
+    source: NotRequired[str]
+    ignored: NotRequired[list[str]]
+    skipped: NotRequired[list[str]]
+    changed_submodules: NotRequired[list[str]]
+    merge_bases: NotRequired[dict[str, str]]
+    reworked: NotRequired[dict[str, list[str]]]
 
 
 class Delegated(TypedDict):
-    """The option of a session's child. `files` is None if the lead does not work in a git repository."""
+    """The option of a session's child.
+
+    Attributes:
+        files: Those of the latest task, or None if the lead does not work in a git repository.
+        earlier: The trees of the first task and of some later ones. A change can still start from them.
+        ignored: The ignored paths of all tasks, once there is more than one.
+    """
 
     lead: SessionId
     name: str
     files: SharedFiles | None
+    earlier: NotRequired[list[SharedTree]]
+    ignored: NotRequired[list[str]]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Delivery:
+    """The outcome of bringing a lead's files into a child's directory.
+
+    Attributes:
+        marked: The files with conflict markers.
+        replaced: The files whose conflict has no markers. They have the lead's version, with the child's beside them.
+        submodules: The submodules that are empty, or at another commit than the lead's.
+        has_pointers: Whether some LFS files lack their content.
+    """
+
+    is_first: bool
+    marked: Sequence[str] = ()
+    replaced: Sequence[str] = ()
+    submodules: Sequence[str] = ()
+    has_pointers: bool = False
 
 
 class Merge(TypedDict):
-    """The paths of an applied change. `is_repeat` means that the files had the change already."""
+    """The paths of an applied change. `is_repeat` means that the files had the change already.
+
+    `reworked` has the files in which the lead has undone some lines of an earlier merge. Those stay undone.
+    """
 
     merged: list[str]
     conflicts: list[str]
     withheld: list[str]
     is_repeat: bool
+    reworked: NotRequired[list[str]]
 
 
 class ChildState(StrEnum):
@@ -68,7 +126,10 @@ class ChildState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Child:
-    """A lead's child. `run` is its active or else latest one. `applied` is the digest of the last applied change."""
+    """A lead's child. `run` is its active or else latest one.
+
+    `applied` is the digest of its last change that the lead's files have, unless a later task has started from them.
+    """
 
     name: str
     session: Session

@@ -33,9 +33,9 @@ def session_diff_key(run_id: str, attempt: int) -> str:
     return f"outputs/{_sanitize_segment(run_id)}/{attempt}.session.patch"
 
 
-def shared_files_key(run_id: str, tree: str) -> str:
+def shared_files_key(run_id: str, digest: str) -> str:
     """Return the blob key of the git pack with which a run gives its files to a child."""
-    return f"outputs/{_sanitize_segment(run_id)}/{_sanitize_segment(tree)}.pack"
+    return f"outputs/{_sanitize_segment(run_id)}/{_sanitize_segment(digest)}.pack"
 
 
 def run_blob_prefixes(run_id: str) -> tuple[str, ...]:

@@ -1,11 +1,15 @@
-"""Decide which part of a child's change a lead may apply."""
+"""Decide which part of a child's change a lead may apply, and which part its files already have."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from enum import Enum, auto
 from fnmatch import fnmatchcase
 
+from oah.core.parsing.patch import FilePatch
 from oah.core.policy.runs.auto_answer import ASK_ALWAYS, Deny, Rules, decide, describe_tool_call
 from oah.core.policy.sessions.path_rules import restricts_editing
 
@@ -45,3 +49,67 @@ class EditLimits:
         is_setting = any(fnmatchcase(f"/{path.casefold()}/", f"*/{each}/*") for each in settings)
         is_outside = bool(self.directory) and not path.startswith(f"{self.directory}/")
         return not self.has_all_permissions and (is_setting or is_outside)
+
+
+def is_withheld(file: FilePatch, forbids: Callable[[str], bool]) -> bool:
+    """Return whether `apply` leaves a file out. A submodule's entry names a commit that only the child has."""
+    is_submodule = re.search(rb"(?m)^(index \S+|(new|deleted) file mode) 160000$", file.text.partition(b"\n@@ ")[0])
+    return bool(is_submodule) or forbids(file.path) or forbids(file.old_path or file.path)
+
+
+def name_marker(side: str) -> str:
+    """Return the line that ends a conflict with this side's version."""
+    return f">>>>>>> {side}"
+
+
+class Fate(Enum):
+    """What a lead has done with one file of an applied change."""
+
+    KEPT = auto()
+    REWORKED = auto()
+    """Some of the change is undone. That is the lead's own edit, so no merge brings it back."""
+    TAKEN_BACK = auto()
+    """The change counts as unapplied again."""
+
+
+def find_fates(
+    files: Sequence[FilePatch], edits: Sequence[FilePatch], reset: Collection[str], *, fits: Callable[[FilePatch], bool]
+) -> list[Fate]:
+    """Decide from the lead's files whether they still have each file of an applied change.
+
+    Other lines in the place of all of a file's change can be a rewrite, or an edit after a revert. They count as a
+    revert if the lead has taken back another file too, so that it does not get half of the change again.
+
+    Args:
+        edits: The difference from the child's version to the lead's files.
+        reset: The paths in that difference which are as they were before the change.
+        fits: Returns whether a file's change would merge again without a conflict.
+    """
+    fates = [_find_fate(each, edits, reset, fits) for each in files]
+    if Fate.TAKEN_BACK in fates:
+        return [_find_fate(each, edits, reset, lambda _: True) for each in files]
+    return fates
+
+
+def _find_fate(
+    file: FilePatch, edits: Sequence[FilePatch], reset: Collection[str], fits: Callable[[FilePatch], bool]
+) -> Fate:
+    edit = next((each for each in edits if (each.old_path or each.path) == file.path), None)
+    is_moved = edit is not None and edit.path not in (file.path, file.old_path)
+    if file.path in reset and not is_moved:
+        return Fate.TAKEN_BACK
+    own, later = _count_lines(file), _count_lines(edit) if edit else Counter()
+    undone = [line for line, count in own.items() if count * later[line] < 0]
+    if not undone:
+        return Fate.KEPT
+    is_gone = all(count * (count + later[line]) <= 0 for line, count in own.items())
+    return Fate.TAKEN_BACK if is_gone and not is_moved and fits(file) else Fate.REWORKED
+
+
+def _count_lines(file: FilePatch) -> Counter[bytes]:
+    """Return how many times a patch adds each line. A removal counts as negative, so a moved line does not count."""
+    counts: Counter[bytes] = Counter()
+    for line in file.text.partition(b"\n@@ ")[2].split(b"\n")[1:]:
+        if line.startswith((b"+", b"-")) and (text := line[1:].strip()):
+            counts[text] += 1 if line.startswith(b"+") else -1
+    return counts

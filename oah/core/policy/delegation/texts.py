@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from oah.core.model.runs.error_owners import Owner, get_fault
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run, RunKind, RunStatus, StopReason
-from oah.core.model.sessions.delegation import Child, ChildState, Merge
+from oah.core.model.sessions.delegation import Child, ChildState, Delivery, Merge, SharedFiles
 from oah.core.policy.delegation.waits import Deadlock
 from oah.errors import InvalidRequest
 
@@ -125,8 +125,68 @@ def describe_merge(name: str, merge: Merge) -> str:
         )
     if merge["withheld"]:
         paths = _list_paths(merge["withheld"])
-        lines.append(f"Withheld, because you may not change these files without the user's consent: {paths}")
+        lines.append(f"Withheld, as submodules or as files that you may not change without the user's consent: {paths}")
+    lines += _describe_reworked(merge.get("reworked", ()))
     return "\n".join(lines) or f"Your files already have the change of {name}."
+
+
+def describe_next_task(name: str, files: SharedFiles | None) -> str:
+    """Describe the outcome of `delegate` for an existing child."""
+    place = "your current files plus its unapplied work" if files else "its own files"
+    started = f"{name} has the task, and continues its conversation on {place}. Use wait for its result."
+    return "\n".join([started, *_describe_reworked(files.get("reworked", {}).get(name, ()) if files else ())])
+
+
+def _describe_reworked(paths: Sequence[str]) -> list[str]:
+    sentence = "You have changed or removed some of its applied lines, and those stay as you have them in"
+    return [f"{sentence}: {_list_paths(paths)}"] * bool(paths)
+
+
+def list_gaps(
+    name: str, files: SharedFiles, delivery: Delivery, *, missing: Sequence[str], environments: Sequence[str]
+) -> list[str]:
+    """Describe how a child's directory differs from its lead's. Both agents get these sentences.
+
+    Args:
+        missing: The ignored paths that could not be copied.
+        environments: The Python environments that both agents use.
+    """
+    gaps = {
+        "the child's unapplied work conflicts with the lead's newer files, so it must resolve the markers in": (
+            delivery.marked
+        ),
+        f"after a conflict, the child has the lead's version of these files, and any of its own as FILE.{name}": (
+            delivery.replaced
+        ),
+        "the child lacks these ignored files of the lead": [*missing, *files.get("skipped", ())],
+        "the child's submodules are empty or at another commit": delivery.submodules,
+        "the child lacks the lead's uncommitted work in these submodules": files.get("changed_submodules", ()),
+        "the child must install nothing in the user's Python environment, which may import the lead's code": (
+            environments
+        ),
+    }
+    listed = [f"{text}: {_list_paths(paths)}" for text, paths in gaps.items() if paths]
+    return listed + ["some of the child's Git LFS files are only pointers"] * delivery.has_pointers
+
+
+def brief_child(name: str, files: SharedFiles, delivery: Delivery, gaps: Sequence[str], *, cwd: str) -> str:
+    """Tell a child what its directory has at the start of a task."""
+    lines = ["Your directory now has the lead's current commit and files, plus your own unapplied work, uncommitted."]
+    if delivery.is_first:
+        source = files.get("source")
+        place = f"replaces the lead's {source}. Read and write no file there" if source else "is your own clone"
+        lines = [
+            f"Your directory {cwd} {place}. HEAD is the lead's commit, and `git status` shows its uncommitted work.",
+            "The lead gets no file that git ignores, and no change inside a submodule.",
+        ]
+    if reworked := files.get("reworked", {}).get(name):
+        lines.append(f"The lead has changed or removed some of your earlier lines in: {_list_paths(reworked)}.")
+    return " ".join(["[OAH]", *lines, *(f"Note: {each}." for each in gaps)])
+
+
+def describe_left_behind(paths: Sequence[str], cwd: str) -> str:
+    """Name the files of a child that `apply` cannot bring."""
+    return f"git ignores these new files of the child, so they stay in {cwd}: {_list_paths(paths)}"
 
 
 def _describe_change(change: DiffSummary) -> str:

@@ -66,8 +66,8 @@ _LIST = Tool("list", "List the children with their state, change and cost.")
 def offer_to_lead(agents: Sequence[str]) -> Offer:
     """Return the offer for a session that may delegate to these agents."""
     delegate = (
-        "Start a child on a copy of your current files (except git-ignored ones), and return at once. It sees only the "
-        "task, not your conversation. name: a-z, 0-9, -, _. A known name continues that child on its own files."
+        "Start a child on a copy of your checkout, and return at once. It sees only the task, not your conversation. "
+        "name: a-z, 0-9, -, _. A known name continues that child, on your current files plus its unapplied work."
     )
     lead_wait = "Wait for the next result or question of any child. Waiting is free. name: read a result again."
     return Offer(

@@ -30,7 +30,7 @@ class CallerKeys:
         user: The user's home and variables, if the agent may run as its user.
         configuration: The settings of that user's program.
         distrusts_project: Whether those settings mark the session's project as untrusted.
-        delegates: The same for each other agent to which the session may delegate.
+        delegates: The same for each agent to which the session may delegate.
         env: For such an agent, the provider variables that a session of its own would store.
         original: The user's directory of which the session has a copy. The worker adds it.
     """
@@ -46,12 +46,14 @@ class CallerKeys:
     original: Original | None = None
 
     def for_child(self, child: Session) -> CallerKeys:
-        """Return what a lead's child gets: its own program's key or login and rules, but not the user's environment."""
+        """Return what a lead's child gets: its own program's key, rules and settings. A clean lead's child is clean."""
         own = self.delegates.get(child.lane.profile, self)
         return CallerKeys(
             caller=replace(own.caller, session_id=child.id),
             keys={**self.keys, **own.keys},
             path=self.path,
+            user=self.user and own.user,
+            configuration=replace(own.configuration, own=None) if self.user and own.configuration else None,
             distrusts_project=self.distrusts_project or own.distrusts_project,
             env=own.env,
         )

@@ -28,6 +28,11 @@ class Original:
     path: str
     directory: str = ""
 
+    def locate_in(self, top: str) -> tuple[str, str]:
+        """Return the user's checkout and its copy `top`. A path through a link may lead only to the subdirectory."""
+        path, below = self.path.rstrip("/"), f"/{self.directory}".rstrip("/")
+        return (path.removesuffix(below), top) if path.endswith(below) else (path, top + below)
+
 
 def find_original(lineage: Sequence[Session]) -> Original | None:
     """Return the user's directory of which a session has a copy. `lineage` leads from it to the user's own session."""
@@ -57,10 +62,7 @@ def _move(rule: str, original: Original, top: str) -> Iterator[str]:
         return
     if (pattern := _resolve(match[2], original.path)) is None:
         return
-    place, below = _split(original.path), _split(original.directory)
-    checkout = place[: len(place) - len(below)]
-    # A path that leads through a link does not end with its subdirectory.
-    source, target = (checkout, _split(top)) if checkout + below == place else (place, _split(top) + below)
+    source, target = map(_split, original.locate_in(top))
     for rest in sorted(_consume(pattern, source)):
         yield f"{match[1]}(//{'/'.join(target + (rest or ('**',)))})"
 

@@ -12,6 +12,7 @@ from oah.core.model.runs.report import DiffSummary, RunReport
 from oah.core.model.runs.run import Outcome, RunStatus
 from oah.core.policy.access.admission import Rules
 from oah.core.policy.delegation.texts import NO_WORK
+from oah.core.policy.delegation.workplace import find_base
 from oah.core.policy.runs.children import ChildBounds
 from oah.errors import Conflict, Forbidden, NotFound
 from oah.ports.store.delegation import Pending
@@ -62,8 +63,12 @@ class Team:
         meanwhile()
         delegate()
 
-    def delegate(self, task="Parse.", **more):
-        return self.call("delegate", name="parser", task=task, **more)
+    def delegate(self, task="Parse.", key=None, files=None):
+        call = partial(self.call, "delegate", name="parser", task=task, key=key or f"call-{next(self._calls)}")
+        if not isinstance(result := call(), Pending):
+            return result
+        self.store.delegation.answer_request(self.store.commands.take_commands("w.1")[-1].id, {"files": files})
+        return call()
 
     def read_child(self):
         [child] = self.store.delegation.list_children("default", LEAD)
@@ -132,6 +137,18 @@ def test_late_repeat_of_a_call_gives_no_second_task(team):
     team.finish_task()
     team.delegate(key="parser")
     assert team.count_tasks() == 1
+
+
+def test_applied_change_lapses_when_a_later_task_has_started_from_newer_files(team):
+    team.finish_task()
+    team.store.delegation.record_applied(team.read_child(), CHANGE.digest)
+    for number in range(12):
+        team.delegate(f"Part {number}.", files={"tree": f"tree{number}", "blob": f"blob{number}", "directory": ""})
+        assert team.read_child().applied == (CHANGE.digest if number == 0 else None)
+        team.finish_task(change=DiffSummary(files=0, base="tree0"))
+    child = team.read_child()
+    assert (child.has_unapplied_change, find_base(child)) == (False, {"tree": "tree0", "blob": "blob0"})
+    assert len(child.session.options["delegated"]["earlier"]) == 10
 
 
 @one_dialect

@@ -1,0 +1,99 @@
+"""Bring a lead's commit and files into its child's repository, and keep the child's unapplied work on top of them.
+
+The child's start ref names a commit with the lead's files. That is the base of the child's session diff. Its message
+records the delivery, so a snapshot restores that record together with the files. The ref moves last, so the next
+attempt repeats an interrupted delivery.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from oah.adapters.git.command import name_start_ref
+from oah.adapters.git.staging import Staging, read_blob
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.delegation import LEAD, Delivery, SharedFiles
+from oah.core.policy.delegation.merges import name_marker
+from oah.ports.blobs import Blobs
+
+_POPULATE = Path(__file__).with_name("scripts") / "populate_worktree.sh"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChildCheckout:
+    """The repository of one child. A child that `is_clone` has its history, branch and submodules from the server."""
+
+    open_staging: Callable[[], AbstractContextManager[Staging]]
+    blobs: Blobs
+    run: Run
+    name: str
+    is_clone: bool
+
+    def receive(self, files: SharedFiles | None) -> Delivery | None:
+        """See `FileExchange`."""
+        ref = name_start_ref(self.run.session_id)
+        with self.open_staging() as staging:
+            staging.skip_downloads()
+            shown = staging.call("g", "log", "-1", "--format=%T%n%B", ref, "--", tolerate=(128,))
+            start, _, message = shown.decode(errors="replace").partition("\n")
+            taken = json.loads(message) if message.startswith("{") else {}
+            if start and (files is None or "head" not in files or taken.get("blob") == files["blob"]):
+                if files is not None and files.get("git_directory"):  # Another host may lack the lead's repository.
+                    staging.call_all(*self._connect_history(files))
+                return Delivery(**taken["delivery"]) if taken.get("run") == self.run.id else None
+            if files is None:
+                staging.call("store_pack", "")
+                files = SharedFiles(tree=staging.call("g", "mktree").decode().strip(), blob="", directory="")
+            else:
+                pack = read_blob(self.blobs, files["blob"])
+                staging.call_all(("store_pack", "yes"), *self._connect_history(files), stdin=pack)
+        delivery = self._update(files, start)
+        record = json.dumps({"blob": files["blob"], "run": self.run.id, "delivery": asdict(delivery)})
+        with self.open_staging() as staging:
+            staging.call("mark_start", ref, files["tree"], stdin=record.encode())
+        return delivery
+
+    def _connect_history(self, files: SharedFiles) -> list[tuple[str, ...]]:
+        directory, head = files.get("git_directory"), files.get("head")
+        borrow: list[tuple[str, ...]] = [("borrow_history", directory, head)] if directory and head else []
+        return [*borrow, ("mark_history_ends", *files.get("history_ends", ()))]
+
+    def _update(self, files: SharedFiles, start: str) -> Delivery:
+        tree = files["tree"]
+        marked, replaced = self._merge(files, start) if start else ([], [])
+        with self.open_staging() as staging:
+            staging.skip_downloads()
+            checkout = ("g", "read-tree", "--reset", *(() if start else ("-u",)), tree)
+            branch = "" if self.is_clone else files.get("branch", "")
+            staging.call_all(checkout, *self._populate(files), ("move_head", files.get("head", ""), branch, tree))
+            gaps = staging.list_paths("list_other_submodules", tree)
+            pointers = staging.call("has_lfs_pointers", tolerate=(1,))
+        return Delivery(
+            is_first=not start, marked=marked, replaced=replaced, submodules=gaps, has_pointers=bool(pointers)
+        )
+
+    def _populate(self, files: SharedFiles) -> list[tuple[str, ...]]:
+        """Fill in submodules and LFS files as a worktree's are. What stays missing is found afterwards."""
+        directory = files.get("git_directory")
+        return [("populate", _POPULATE.read_text(encoding="utf-8"), directory)] if directory else []
+
+    def _merge(self, files: SharedFiles, start: str) -> tuple[list[str], list[str]]:
+        """Return the files with conflict markers, and those whose conflict the lead's version has won."""
+        base = files.get("merge_bases", {}).get(f"{self.name} {start}", start)
+        marked: list[str] = []
+        replaced: list[str] = []
+        with self.open_staging() as staging:
+            staging.skip_downloads()
+            staging.stage()
+            for each in staging.merge(base, files["tree"], labels=(self.name, LEAD)):
+                if each.has_conflict:
+                    found = staging.call(
+                        "settle_unmarked", files["tree"], each.path, f".{self.name}", name_marker(LEAD)
+                    )
+                    (marked if found else replaced).append(os.fsencode(each.path).decode(errors="replace"))
+        return marked, replaced

@@ -1,0 +1,93 @@
+"""Decide what a child's directory gets from its lead, and remember the trees from which its tasks start."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from fnmatch import fnmatchcase
+
+from oah.core.model.sessions.delegation import Child, Delegated, SharedFiles, SharedTree, read_delegated
+from oah.core.policy.sessions.path_rules import Original
+from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
+
+_NOT_COPIED = ("__pycache__", "*.pyc", ".*_cache", ".hypothesis", ".DS_Store", "worktrees", ".worktrees")
+"""Caches, and the places of other checkouts."""
+DISPOSABLE_NAMES = (*sorted(REBUILDABLE_NAMES), *_NOT_COPIED, "venv", "target", "*.egg-info", ".coverage")
+"""Ignored files that a child's tools write, and that its lead does not miss."""
+MAX_IGNORED_BYTES = 4 * 1024**3
+_MAX_IGNORED_ENTRIES = 500
+_RECENT_TREES = 8
+_ENVIRONMENTS = ("VIRTUAL_ENV", "CONDA_PREFIX")
+
+
+def select_ignored(paths: Sequence[str], private: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Divide a lead's ignored paths into those to copy, with the dependencies first, and some that are left out.
+
+    `private` has OAH's own directories in the lead's checkout.
+    """
+    wanted = [
+        path
+        for path in paths
+        if not any(fnmatchcase(name, each) for name in path.split("/") for each in _NOT_COPIED)
+        and not any(f"{path}/".startswith(f"{each}/") or each.startswith(f"{path}/") for each in private)
+    ]
+    wanted.sort(key=lambda path: REBUILDABLE_NAMES.isdisjoint(path.split("/")))
+    copied = [path for path in wanted if path.isprintable()][:_MAX_IGNORED_ENTRIES]
+    skipped = sorted(set(wanted).difference(copied))[:_MAX_IGNORED_ENTRIES]
+    return copied, [path if path.isprintable() else ascii(path) for path in skipped]
+
+
+def offer_files(delegated: Delegated, files: SharedFiles, base: str | None) -> Delegated:
+    """Return a child's option with newer files. `base` is the tree from which its stored change starts."""
+    previous = delegated["files"]
+    replaced = SharedTree(tree=previous["tree"], blob=previous["blob"]) if previous else SharedTree(tree="", blob="")
+    first, *later = [*delegated.get("earlier", []), replaced]
+    older = [each for each in later[:-_RECENT_TREES] if each["tree"] == base]
+    ignored = sorted({*list_copied_paths(delegated), *files.get("ignored", ())})
+    return {**delegated, "files": files, "earlier": [first, *older[-1:], *later[-_RECENT_TREES:]], "ignored": ignored}
+
+
+def list_copied_paths(delegated: Delegated) -> list[str]:
+    """Return the ignored paths that a child may have got from its lead. No snapshot contains them."""
+    files = delegated["files"]
+    return delegated.get("ignored") or (files.get("ignored", []) if files else [])
+
+
+def find_base(child: Child) -> SharedTree | None:
+    """Return the lead's tree from which a child's change starts. Release 0.8.0 always used the first one."""
+    trees = _list_trees(child)
+    base = (child.change and child.change.base) or trees[0]["tree"]
+    return next((each for each in reversed(trees) if each["tree"] == base and each["blob"]), None)
+
+
+def is_base(child: Child, tree: object) -> bool:
+    """Return whether a child's change starts from this tree. None stands for the first one, as in release 0.8.0."""
+    first = _list_trees(child)[0]["tree"]
+    own = child.change.base if child.change else None
+    return (own or first) == (tree or first) or (not first and find_base(child) is None)
+
+
+def _list_trees(child: Child) -> list[SharedTree]:
+    delegated = read_delegated(child.session)
+    files = delegated and delegated["files"]
+    return [*(delegated.get("earlier", ()) if delegated else ()), files or SharedTree(tree="", blob="")]
+
+
+def move_variables(variables: Mapping[str, str], original: Original, top: str) -> dict[str, str]:
+    """Point the paths into the user's checkout at a child's copy, so that it uses its own tools and code."""
+    source, target = original.locate_in(top)
+    if _is_within(variables.get("HOME", ""), source):  # The copy has only the files that git knows of.
+        return dict(variables)
+    return {
+        name: ":".join(target + each[len(source) :] if _is_within(each, source) else each for each in value.split(":"))
+        for name, value in variables.items()
+    }
+
+
+def list_shared_environments(variables: Mapping[str, str], original: Original) -> list[str]:
+    """Return the active Python environments outside the user's checkout, of which a child has no copy."""
+    source, _ = original.locate_in("/")
+    return [path for name in _ENVIRONMENTS if (path := variables.get(name)) and not _is_within(path, source)]
+
+
+def _is_within(path: str, directory: str) -> bool:
+    return f"{path}/".startswith(f"{directory}/")

@@ -1,0 +1,265 @@
+"""Move files between a lead and its child with real git."""
+
+import json
+import random
+import shutil
+from dataclasses import replace
+from itertools import count
+
+import pytest
+
+from oah.adapters.homes.ignored_files import copy_ignored
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from tests.support.harnesses.file_exchange import Pair
+from tests.support.samples.git_repos import create_repository, git
+
+pytestmark = pytest.mark.expensive
+
+TEXT = "".join(f"line {number}\n" for number in range(12))
+FILES = {"a": TEXT.encode(), "b": TEXT.replace("line", "row").encode(), "image": b"\0", ".gitignore": b"*.log\nout/\n"}
+ADD_POINTER = "echo code > ptr; sed -i '1i require ptr' a"
+
+
+@pytest.fixture
+def pair(tmp_path):
+    return Pair(tmp_path, create_repository(tmp_path / "my: repö", FILES))
+
+
+def describe_git(side):
+    return side.shell("git for-each-ref; git stash list; git ls-files -s; git worktree list; git count-objects")
+
+
+@pytest.mark.journey
+def test_child_has_the_leads_commit_history_and_uncommitted_work(pair):
+    lead, kid = pair.lead, pair.kid
+    lead.shell("echo 1 >> b; git stash -q; git switch -qc topic; echo 2 >> b; git commit -qam second")
+    lead.shell("echo draft >> a; echo new > new; echo kept > kept.log; git add -f kept.log")
+    before = describe_git(lead)
+    pair.task("git stash list > stashes; git branch mine")
+    for script in ("git log --format=%H", "git diff main...HEAD", "git diff a", "git branch --show-current"):
+        assert kid.shell(script) == lead.shell(script) != ""
+    assert (kid.read("new"), kid.read("kept.log"), kid.read("stashes")) == ("new\n", "kept\n", "")
+    assert pair.apply()["merged"] == ["stashes"]
+    assert describe_git(lead) == before
+
+
+@pytest.mark.parametrize(("is_local", "commits"), [(True, "1"), (False, "2")])
+def test_child_on_another_host_has_the_history_that_was_stored(pair, is_local, commits):
+    pair.lead.shell("git commit -q --allow-empty -m second")
+    pair.offer(is_local=is_local)
+    shutil.rmtree(pair.lead.cwd)
+    pair.work("git fsck --no-dangling")
+    assert pair.kid.shell("git rev-list --count HEAD").strip() == commits
+
+
+@pytest.mark.journey
+@pytest.mark.parametrize("revert", ["git checkout -q a; rm ptr", "sed -i '1d;$a mine' a; rm ptr"])
+def test_reverted_change_is_unapplied_and_arrives_whole_with_its_fix(pair, revert):
+    pair.task(ADD_POINTER)
+    pair.apply()
+    assert pair.is_applied()
+    pair.lead.shell(revert)
+    assert not pair.is_applied()
+    pair.task("echo 'use ptr' >> b")
+    assert pair.apply()["merged"] == ["a", "b", "ptr"]
+    assert pair.lead.read("a").startswith("require ptr\n")
+
+
+@pytest.mark.parametrize(
+    ("edit", "reworked"),
+    [
+        ("sed -i 's/require/import/' a", ["a"]),
+        ("sed -i '1d;$a require ptr' a", []),
+        ("mv ptr pointer", []),
+        ("git add -A; git commit -qm taken; echo more >> ptr", []),
+    ],
+)
+def test_leads_edits_of_an_applied_change_reach_the_child_and_stay(pair, edit, reworked):
+    pair.task(ADD_POINTER)
+    pair.apply()
+    pair.lead.shell(edit)
+    assert (pair.is_applied(), pair.apply()["is_repeat"]) == (True, True)
+    assert pair.offer()["reworked"] == {"kid": reworked}
+    pair.work("echo fix >> b")
+    assert pair.apply()["merged"] == ["b"]
+    assert pair.kid.shell("git rev-parse HEAD; tail *") == pair.lead.shell("git rev-parse HEAD; tail *")
+
+
+def test_conflict_that_the_lead_takes_back_goes_to_the_child(pair):
+    pair.task("sed -i '1c theirs' a")
+    pair.lead.shell("sed -i '1c ours' a; git commit -qam ours")
+    assert pair.apply()["conflicts"] == ["a"]
+    pair.lead.shell("git checkout -q a")
+    assert pair.task().marked == ["a"]
+    assert (pair.apply()["conflicts"], pair.exchange.list_unresolved(pair.child)) == (["a"], ["a"])
+
+
+def test_edit_in_the_place_of_a_reverted_change_conflicts_with_it(pair):
+    pair.task(ADD_POINTER)
+    pair.apply()
+    pair.lead.shell("rm ptr; sed -i '1c mine' a")
+    merge = pair.apply()
+    assert (merge["merged"], merge["conflicts"]) == (["ptr"], ["a"])
+
+
+def test_conflict_without_markers_keeps_both_versions(pair):
+    pair.task(r"printf '\0theirs' > image; echo theirs >> a; rm b")
+    pair.lead.shell(r"printf '\0ours' > image; rm a; echo ours >> b")
+    assert pair.task().replaced == ["a", "b", "image"]
+    assert pair.apply()["merged"] == ["a.kid", "image.kid"]
+    assert (pair.lead.read("image"), pair.lead.read("image.kid")) == ("\0ours", "\0theirs")
+
+
+def test_withheld_file_stays_with_the_child_also_under_the_leads_new_name(pair):
+    pair.task("echo theirs | tee -a a b > c")
+    pair.lead.shell("git mv b secret")
+    assert pair.apply(lambda path: path in ("a", "secret"))["withheld"] == ["a", "b"]
+    pair.task()
+    assert pair.apply()["merged"] == ["a", "secret"]
+
+
+def test_change_is_merged_from_its_own_base_if_the_next_task_never_ran(pair):
+    pair.task(ADD_POINTER)
+    pair.lead.shell("echo mine >> a")
+    pair.offer()
+    assert (pair.apply()["merged"], pair.lead.read("a")) == (["a", "ptr"], f"require ptr\n{TEXT}mine\n")
+
+
+def test_change_and_record_of_release_0_8_0_are_understood(pair):
+    pair.task(ADD_POINTER)
+    pair.change = replace(pair.change, base=None)
+    pair.delegated["files"] = {name: pair.delegated["files"][name] for name in ("tree", "blob", "directory")}
+    pair.lead.shell(f"{ADD_POINTER}; sed -i s/code/better/ ptr")
+    header = json.dumps({"digest": pair.change.digest, "conflicts": []}).encode()
+    (pair.lead.root / "home/.oah-applied-ses_kid").write_bytes(header + b"\n" + pair.blobs.get(pair.change.blob))
+    pair.offer()
+    assert pair.apply()["is_repeat"]
+    pair.work("echo fix >> ptr")
+    assert (pair.apply()["merged"], pair.lead.read("ptr")) == (["ptr"], "better\nfix\n")
+
+
+def test_child_gets_submodules_and_lfs_files_and_the_rest_is_named(pair, tmp_path):
+    library = create_repository(tmp_path / "library", {"code": b"shared\n"})
+    git(pair.lead.cwd, "-c", "protocol.file.allow=always", "submodule", "-q", "add", str(library), "lib")
+    pair.lead.shell("git lfs install >/dev/null; git lfs track big >/dev/null; echo content > big; git add -A")
+    pair.lead.shell(
+        "git commit -qm more; echo draft >> lib/code; git init -q own; git -C own commit -qm . --allow-empty"
+    )
+    assert pair.offer()["changed_submodules"] == ["lib"]
+    delivery = pair.work(
+        "mkdir -p out/__pycache__; touch out/report out/__pycache__/x; git -C lib commit -qm . --allow-empty"
+    )
+    assert (pair.kid.read("lib/code"), pair.kid.read("big")) == ("shared\n", "content\n")
+    assert (delivery.submodules, delivery.has_pointers, pair.list_left_behind()) == (["own"], False, ["out/report"])
+    assert (pair.apply()["withheld"], pair.change.files) == (["lib"], 1)
+
+
+def test_ignored_files_are_copied_and_adapted_but_stay_out_of_the_change(pair, tmp_path):
+    lead, kid = pair.lead, pair.kid
+    lead.shell(
+        "mkdir -p out .venv/lib/site-packages; echo '*' > .venv/.gitignore; pwd > .venv/lib/site-packages/app.pth;"
+        f"printf 'a b\\nshared\\n' >> .git/info/exclude; echo secret > 'a b'; ln -s {tmp_path} shared;"
+        "seq 99999 > out/data"
+    )
+
+    def copy():
+        paths = pair.delegated["files"]["ignored"]
+        assert copy_ignored(AgentUser(), lead.cwd, kid.cwd, paths, limit=100_000, own=()) == ["out", "shared"]
+
+    pair.task(copy)
+    assert (kid.read("a b"), kid.read(".venv/lib/site-packages/app.pth")) == ("secret\n", f"{kid.cwd}\n")
+    lead.shell("echo later > .venv/lib/added")
+    kid.shell("echo own > .venv/lib/own")
+    pair.task(copy)
+    assert (kid.read(".venv/lib/added"), kid.read(".venv/lib/own"), pair.change.files) == ("later\n", "own\n", 0)
+    assert lead.shell("ls .venv/lib; cat .venv/lib/*/app.pth") == f"added\nsite-packages\n{lead.cwd}\n"
+
+
+class Walk:
+    """Random steps of both agents. Every inserted line is unique, so its presence shows what became of it.
+
+    `owed` has the child's lines that must reach the lead, and `own` the lines that the lead must keep.
+    """
+
+    def __init__(self, pair, seed):
+        self.pair = pair
+        self.random = random.Random(seed)
+        self.numbers = count()
+        self.owed, self.own = set(), set()
+        self.undo = None
+        self.is_reverted = False
+
+    def run(self, length):
+        self.task()
+        steps = [self.task, self.apply] * 3 + [self.revert] * 3 + [self.edit] * 2 + [self.wake, self.commit, self.lose]
+        for step in self.random.choices(steps, k=length):
+            step()
+        self.apply()
+
+    def insert(self, side):
+        path, line = side.cwd / self.random.choice(["a", "b", "c", "locked"]), f"new {next(self.numbers)}"
+        lines = path.read_text().splitlines() if path.exists() else []
+        lines.insert(self.random.choice([0, len(lines) // 2, len(lines)]), line)
+        path.write_text("".join(f"{each}\n" for each in lines))
+        return line
+
+    def read_lines(self, side):
+        return set(side.shell("cat [a-c]* locked* 2>/dev/null || :").splitlines())
+
+    def resolve(self, side):
+        side.shell("sed -i -E '/^(<<<<<<<|=======|>>>>>>>)/d' [a-c]* locked* 2>/dev/null || :")
+
+    def work(self):
+        self.resolve(self.pair.kid)
+        self.owed |= {self.insert(self.pair.kid) for _ in range(2)}
+
+    def task(self):
+        self.excuse(self.pair.offer()["reworked"].get("kid", ()))
+        self.pair.work(self.work)
+        assert self.own <= self.read_lines(self.pair.kid)
+        self.undo = None  # The child now starts from the applied lines, so their removal would be the lead's own edit.
+
+    def excuse(self, reworked):
+        """An edit in the place of reverted lines may count as their rewrite, if the lead is told so."""
+        assert self.is_reverted or not reworked
+        self.owed -= {line for path in reworked for line in self.pair.kid.read(path).splitlines()}
+
+    def wake(self):
+        self.pair.work(self.work)
+
+    def edit(self):
+        self.own.add(self.insert(self.pair.lead))
+        self.undo = None
+
+    def apply(self):
+        lead = self.pair.lead
+        self.undo = {path: path.read_bytes() for path in lead.cwd.iterdir() if path.is_file()}
+        merge = self.pair.apply(lambda path: path == "locked")
+        self.excuse(merge["reworked"])
+        withheld = {line for path in merge["withheld"] for line in self.pair.kid.read(path).splitlines()}
+        assert self.own <= self.read_lines(lead)
+        assert self.owed <= self.read_lines(lead) | withheld
+        assert not lead.shell("grep -l '^>>>>>>>' * || :").split() or merge["conflicts"]
+        self.resolve(lead)
+
+    def revert(self):
+        if self.undo is not None:
+            self.is_reverted = True
+            self.pair.lead.shell("rm -f *")
+            for path, content in self.undo.items():
+                path.write_bytes(content)
+
+    def commit(self):
+        self.pair.lead.shell("git add -A; git commit -qm more --allow-empty")
+
+    def lose(self):
+        owed, undo = set(self.owed), self.undo
+        self.pair.lose(*self.random.choice([(self.pair.kid, self.task), (self.pair.lead, self.apply)]))
+        self.owed, self.undo = owed, undo
+
+
+@pytest.mark.parametrize("seed", [*range(3), *(pytest.param(each, marks=pytest.mark.release) for each in range(3, 30))])
+def test_no_line_of_either_agent_is_lost(pair, seed):
+    walk = Walk(pair, seed)
+    walk.run(16)
+    assert walk.own <= walk.read_lines(pair.lead)

@@ -1,0 +1,104 @@
+"""Move files between a lead and a child with real git, as their workers would, but without a store or an agent."""
+
+import os
+import shutil
+import subprocess
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+
+from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.git.diffs import GitChanges
+from oah.adapters.git.exchange import GitExchange
+from oah.adapters.homes.ignored_files import copy_ignored
+from oah.core.model.sessions.delegation import Child, ChildState
+from oah.core.policy.delegation.workplace import offer_files
+from tests.support.samples.breakers import session_value
+
+
+class Side:
+    """A session's home and working directory."""
+
+    def __init__(self, root, name, cwd=None):
+        self.root = root / name
+        self.cwd = cwd or self.root / "work"
+        self.place = SimpleNamespace(cwd=str(self.cwd), home=str(self.root / "home"))
+        for directory in (self.cwd, Path(self.place.home)):
+            directory.mkdir(parents=True, exist_ok=True)
+
+    def shell(self, script):
+        env = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1", "HOME": self.place.home, "EMAIL": "a@b.example"}
+        env |= {"GIT_AUTHOR_NAME": "Test", "GIT_COMMITTER_NAME": "Test"}
+        return subprocess.check_output(["sh", "-ec", script], cwd=self.cwd, env=env, text=True)
+
+    def read(self, name):
+        return (self.cwd / name).read_text()
+
+
+class Pair:
+    """A lead in the user's `repository`, and its child `kid`."""
+
+    def __init__(self, root, repository):
+        self.lead, self.kid = Side(root, "lead", repository), Side(root, "kid")
+        self.blobs = DirectoryBlobs(root / "blobs")
+        self.delegated = self.change = None
+        self._changes = GitChanges(
+            blobs=self.blobs, work=root / "work", private=(), limit=1 << 20, search_path=os.environ["PATH"]
+        )
+        self._numbers = count()
+        self._saved = root / "saved"
+
+    @property
+    def child(self):
+        session = session_value("ses_kid", options={"delegated": self.delegated})
+        return Child(name="kid", session=session, state=ChildState.IDLE, run=None, change=self.change, applied=None)
+
+    @property
+    def exchange(self):
+        session = session_value("ses_lead", cwd=str(self.lead.cwd))
+        return GitExchange(self._changes, copy_ignored, session, self._start_run(session), self.lead.place)
+
+    def _start_run(self, session):
+        return SimpleNamespace(id=f"run_{next(self._numbers)}", session_id=session.id, attempt=1)
+
+    def offer(self, *, is_local=True):
+        files = self.exchange.share([self.child] if self.delegated else [], is_local=is_local)
+        first = {"lead": "ses_lead", "name": "kid", "files": files}
+        base = self.change and self.change.base
+        self.delegated = offer_files(self.delegated, files, base) if self.delegated else first
+        return files
+
+    def work(self, action=":"):
+        """Run the child on the offered files, and return what it received. `action` is a script or a function."""
+        session = self.child.session
+        run = self._start_run(session)
+        exchange = GitExchange(self._changes, copy_ignored, session, run, self.kid.place)
+        delivery = exchange.receive("kid", self.delegated["files"])
+        baseline = self._changes.begin(session, run, self.kid.place, continues=False)
+        exchange.begin_work()
+        _ = action() if callable(action) else self.kid.shell(action)
+        self.change = baseline.session_diff()
+        assert self.change.error is None, self.change.error
+        self.list_left_behind = exchange.list_left_behind
+        return delivery
+
+    def task(self, action=":"):
+        self.offer()
+        return self.work(action)
+
+    def apply(self, forbids=lambda path: False):
+        return self.exchange.apply(self.child, self.change, forbids)
+
+    def is_applied(self):
+        return self.exchange.find_applied([self.child], inspects=True).get("ses_kid") == self.change.digest
+
+    def lose(self, side, action):
+        """Do something whose worker is then lost, so that the side returns to its last snapshot."""
+        change, paths = self.change, (side.cwd, Path(side.place.home))
+        for number, path in enumerate(paths):
+            shutil.copytree(path, self._saved / str(number), symlinks=True)
+        action()
+        for number, path in enumerate(paths):
+            shutil.rmtree(path)
+            (self._saved / str(number)).rename(path)
+        self.change = change
