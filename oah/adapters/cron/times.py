@@ -28,20 +28,17 @@ class CronSimTimes:
     """Stateless, thread-safe implementation of the `CronTimes` port."""
 
     def validate(self, cron: str, timezone: str) -> None:
-        """Validate the expression and time zone. Raises InvalidRequest `invalid_cron` or `unknown_timezone`."""
         now = datetime.now(UTC)
         self._iter_fire_times(cron, timezone, now)
         if self.next(cron, timezone, after=now) is None:
             raise InvalidRequest(f"'{cron}' never fires", code="invalid_cron", hint=HINT)
 
     def next(self, cron: str, timezone: str, *, after: datetime) -> datetime | None:
-        """Return the first fire time strictly later than `after`, if any."""
         # During a repeated daylight saving hour, cronsim returns times from the hour's first occurrence.
         found = (timestamp.astimezone(UTC) for timestamp in self._iter_fire_times(cron, timezone, after))
         return next((timestamp for timestamp in found if timestamp > after), None)
 
     def latest(self, cron: str, timezone: str, *, at: datetime) -> datetime | None:
-        """Return the last fire time at or before `at`, if any."""
         # In reverse, cronsim includes the starting second only if the timestamp has a fractional part.
         later = (at if at.microsecond else at + timedelta(microseconds=1)) + _fold_offset(
             at.astimezone(load_timezone(timezone))
@@ -50,7 +47,6 @@ class CronSimTimes:
         return next((timestamp for timestamp in found if timestamp <= at), None)
 
     def describe(self, cron: str) -> str:
-        """Describe the expression in English."""
         return str(self._iter_fire_times(cron, "UTC", datetime.now(UTC)).explain())
 
     def _iter_fire_times(self, cron: str, timezone: str, timestamp: datetime, *, reverse: bool = False) -> CronSim:

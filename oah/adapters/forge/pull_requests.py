@@ -76,7 +76,6 @@ class HttpForge:
         self._apis: dict[GitUrl, ForgeApi] = {}
 
     def authenticate_app(self, repository: GitUrl, app_id: str, key: str) -> str:
-        """Return a current token of a GitHub App's installation, for the API and for git."""
         api = next(each for each in list_candidate_apis(repository) if each.kind == "github")
         return self._app_tokens.get(api.url, app_id, key)
 
@@ -86,7 +85,6 @@ class HttpForge:
         return (next(known, None) or self.detect(repository, token)).kind
 
     def look_up(self, repository: GitUrl, token: str, number: str) -> ExistingPullRequest:
-        """Return the pull request with this number."""
         api = self.detect(repository, token)
         try:
             found = self._client.call(token, "GET", f"{api.url}/{api.collection}/{quote(number, safe='')}")
@@ -110,7 +108,6 @@ class HttpForge:
             raise AgentError(f"the server did not describe pull request {number}", code="pull_request_failed") from None
 
     def read(self, repository: GitUrl, token: str, url: str) -> PullRequestState:
-        """Return the state of the pull request at `url`."""
         api, number = self.detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
         found = self._client.call(token, "GET", f"{api.url}/{api.collection}/{number}")
         try:
@@ -132,7 +129,6 @@ class HttpForge:
             raise AgentError(f"the server did not describe {url}", code="pull_request_failed") from None
 
     def list_comments(self, repository: GitUrl, token: str, url: str) -> list[ReviewComment]:
-        """Return the reviews and comments of the pull request at `url` that come from trusted people, oldest first."""
         api, number = self.detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
         read = {"github": comments.read_github, "gitea": comments.read_gitea, "gitlab": comments.read_gitlab}[api.kind]
         source = comments.Source(
@@ -148,7 +144,6 @@ class HttpForge:
             raise AgentError(f"the server did not list the comments of {url}", code="pull_request_failed") from None
 
     def update(self, request: PullRequest) -> str | None:
-        """Update the branch's open pull request and return its URL, or return None if there is none."""
         api = self.detect(request.repository, request.token)
         found = _find(api, request.branch, functools.partial(self._client.call, request.token, "GET"))
         if found is None:
@@ -170,7 +165,6 @@ class HttpForge:
         return _link(api, found)
 
     def create(self, request: PullRequest) -> str:
-        """Open a pull request and return its URL."""
         api = self.detect(request.repository, request.token)
         fields: dict[str, Any] = {
             "title": request.title,
@@ -193,13 +187,11 @@ class HttpForge:
             raise
 
     def find_open(self, repository: GitUrl, token: str, branch: str, *, containing: str) -> str | None:
-        """Return the URL of a branch's open pull request, if its description has this text."""
         api = self.detect(repository, token)
         found = _find(api, branch, functools.partial(self._client.call, token, "GET"))
         return _link(api, found) if found is not None and containing in (found[api.body] or "") else None
 
     def close(self, repository: GitUrl, token: str, url: str) -> None:
-        """Close the pull request at `url` without merging it."""
         api, number = self.detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
         fields = {"state_event": "close"} if api.kind == "gitlab" else {"state": "closed"}
         self._client.call(token, api.update_method, f"{api.url}/{api.collection}/{number}", fields)

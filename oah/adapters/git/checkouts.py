@@ -58,7 +58,6 @@ class GitCheckouts:
     def open_support(
         self, session: Session, place: PreparedHome, progress: Progress
     ) -> tuple[VariableFiles, GitMirrors]:
-        """Return the files that OAH keeps for a session outside its clone, without touching them."""
         tmp, home = _find_tmp(place), resolve_path(place.home)
 
         def open_cache(repository: GitRepository, credential: Credential) -> RepositoryCache:
@@ -73,7 +72,6 @@ class GitCheckouts:
     def open_source(
         self, session: Session, repository: GitRepository, credential: Callable[[], str | None], progress: Progress
     ) -> GitCheckoutSource:
-        """Return the source that replaces a damaged base. Raises `repository_forbidden` if the URL is not allowed."""
         require_allowed(repository.url, self.allowed)
         return GitCheckoutSource(
             connect=lambda top: self._connect(session, repository, credential, progress, top=top, home=top),

@@ -69,13 +69,11 @@ class GitMirrors:
     open_cache: Callable[[GitRepository, Credential], RepositoryCache]
 
     def keep_only(self, *, mirrors: Collection[str], teams: Collection[str]) -> None:
-        """Delete the copies of all other repositories."""
         for directory, names in ((_MIRRORS, mirrors), (_TEAM, teams)):
             if os.path.lexists(f"{self.tmp}/{directory}"):
                 self.run(_KEEP_ONLY, directory, *names)
 
     def update(self, repository: GitRepository, credential: Credential) -> None:
-        """Give the session's copy of a repository the server's current branches and tags."""
         cache, path = self.open_cache(repository, credential), f"{_MIRRORS}/{repository.name}"
         cache.update()
         with cache.locked():
@@ -86,7 +84,6 @@ class GitMirrors:
                 self._copy(cache, path)
 
     def update_team(self, repository: GitRepository, credential: Credential) -> str:
-        """Copy the files at a team repository's ref, and return its instructions."""
         cache, path = self.open_cache(repository, credential), f"{_TEAM}/{repository.name}"
         cache.update()
         with cache.locked():
@@ -103,15 +100,12 @@ class GitMirrors:
         return content.decode("utf-8-sig", errors="replace").replace("\0", "").strip()
 
     def watch_reads(self) -> None:
-        """Forget which copies have been read so far."""
         self.run(_WATCH_READS)
 
     def list_read(self) -> list[str]:
-        """Return the names of the copies that any program may have read since then."""
         return self.run(_LIST_READ).split()
 
     def read_refs(self, name: str) -> dict[str, str]:
-        """Return the branches and tags of a copy, which has none if it is missing."""
         return _parse_refs(self.run(_LIST_REFS, f"{_MIRRORS}/{name}"))
 
     def link_skills(self, directory: str) -> None:

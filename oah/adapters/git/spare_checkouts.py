@@ -44,7 +44,6 @@ class GitSpareCheckouts:
     search_path: str
 
     def has_commit(self, key: SpareKey, commit: str, scratch: Path) -> bool:
-        """Return whether the worker's git cache has a commit."""
         cache = locate_cache(self.caches, key.workspace_id, key.url)
         if not (cache.is_dir() and OBJECT_ID.fullmatch(commit)):
             return False

@@ -71,12 +71,10 @@ class VariableFiles:
 
     @property
     def base_variables(self) -> dict[str, str]:
-        """The variables that every program of the session has, and `OAH_CHECKOUT` for the top of the clone."""
         return {"PATH": self.search_path, "HOME": self.place.home, "TMPDIR": self.tmp, "OAH_CHECKOUT": self.place.cwd}
 
     @property
     def own_paths(self) -> dict[str, str]:
-        """The names of those variables by their paths, with and without symbolic links resolved."""
         paths = {path: name for name, path in self.base_variables.items() if name != "PATH"}
         return {str(resolve_path(path)): name for path, name in paths.items()} | paths
 
@@ -85,21 +83,17 @@ class VariableFiles:
         return f". {shlex.quote(self._write('command.sh', format_exports(variables)))}"
 
     def report_processes(self, command: str) -> str:
-        """Return a script that runs a command, and then names the processes that it has left running."""
         return f"{_LIST_PROCESSES}\n{command}"
 
     def record_variables(self, command: str) -> str:
-        """Return a script that runs a command, and records the variables before and after it."""
         return _RECORDING.format(directory=shlex.quote(f"{self.tmp}/{SUPPORT_DIRECTORY}"), command=command)
 
     def take_recording(self) -> tuple[dict[str, str], dict[str, str]]:
-        """Return and delete those two records. One that the command has prevented is empty."""
         script = f'cd {SUPPORT_DIRECTORY} 2>/dev/null && [ -f "$1" ] || exit 0; head -c {_MAX_DUMP_BYTES} "$1"; rm "$1"'
         before, after = (self.run(script, name).split("\0")[:-1] for name in ("before", "after"))
         return _parse_variables(before), _parse_variables(after)
 
     def offer_to_shells(self, variables: Mapping[str, str], *, script_variables: tuple[str, ...]) -> dict[str, str]:
-        """Return the variables with which a program's shells load these ones, while the program itself lacks them."""
         path = self._write("agent.sh", format_exports(variables))
         if script_variables:
             return dict.fromkeys(script_variables, path)

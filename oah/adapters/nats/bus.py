@@ -79,7 +79,6 @@ class NatsBusTransport:
         )
 
     def publish(self, stream: str, generation: str, data: bytes) -> int:
-        """Append an entry and return its position."""
         return self._call(self._publish(f"{PREFIX}.{stream}.{generation.partition(':')[0]}", data))
 
     def read(self, streams: Sequence[str], timeout: timedelta) -> list[StreamEntry]:
@@ -87,7 +86,6 @@ class NatsBusTransport:
         return self._call(self._read(streams, timeout.total_seconds()))
 
     def acknowledge(self, entry: StreamEntry) -> None:
-        """Remove this entry and all earlier ones."""
         self._call(self._purge(entry))
 
     def interrupt(self) -> None:

@@ -93,13 +93,11 @@ class ProxyServer:
         self._thread.start()
 
     def adopt(self, listeners: Sequence[int], gate: Gate) -> Callable[[], None]:
-        """See ports.proxy.Proxy."""
         sockets, closed = [socket.socket(fileno=each) for each in listeners], asyncio.Event()
         self._call_soon(lambda: self._loop.create_task(self._serve_network(sockets, gate, closed)))
         return partial(self._call_soon, closed.set)
 
     def stop(self) -> None:
-        """See ports.proxy.Proxy."""
         self._call_soon(self._stopping.set)
         self._thread.join(_STOP_SECONDS)
 

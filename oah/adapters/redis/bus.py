@@ -89,7 +89,6 @@ class RedisBusTransport:
         return StreamState(generation.decode(), _to_position(consumed), bool(full))
 
     def publish(self, stream: str, generation: str, data: bytes) -> int:
-        """Append an entry and return its position."""
         result = self._eval(_PUBLISH, stream, secrets.token_hex(8), *self._limits, generation, data)
         if result == b"full":
             raise Backpressure(f"bus stream {stream} is full")
@@ -111,7 +110,6 @@ class RedisBusTransport:
             raise
 
     def acknowledge(self, entry: StreamEntry) -> None:
-        """Remove this entry and all earlier ones."""
         self._eval(_ACKNOWLEDGE, entry.stream, entry.receipt)
 
     def interrupt(self) -> None:
@@ -120,7 +118,6 @@ class RedisBusTransport:
         self._reader.connection_pool.disconnect()
 
     def close(self) -> None:
-        """Close all connections."""
         self.interrupt()
         self._client.connection_pool.disconnect()
 

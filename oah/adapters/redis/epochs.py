@@ -11,7 +11,10 @@ from oah.errors import EpochMismatch
 
 
 class RedisEpochs:
-    """Epoch operations, including detection of a restarted or replaced server."""
+    """Epoch operations, including detection of a restarted or replaced server.
+
+    Implements `BrokerEpochs`, which documents the methods.
+    """
 
     def __init__(self, connection: RedisConnection) -> None:
         self._connection = connection
@@ -34,13 +37,11 @@ class RedisEpochs:
         )
 
     def mint(self, new: EpochId, *, seen: EpochId | None) -> bool:
-        """Replace the expected epoch with a new one in state `rebuilding`, and return whether that succeeded."""
         server = None if self._connection.endpoint.in_process else self._read_run_id()
         reply = self._connection.run_scripts(None, [ScriptCall("epoch_mint", [new, seen, server, SCHEMA])])[0]
         return reply[1] == "1"
 
     def open(self, epoch: EpochId) -> bool:
-        """Move the epoch from `rebuilding` to `open`, or return False if its ID does not match."""
         return self._connection.run_scripts(None, [ScriptCall("epoch_open", [epoch])])[0][1] == "1"
 
     def verify(self) -> None:

@@ -55,7 +55,6 @@ class RocketMqBusTransport:
         return _STATE
 
     def publish(self, stream: str, generation: str, data: bytes) -> int:
-        """Append an entry and return its position."""
         return _to_position(self._connect(self._route(stream)[0].address).send(stream, data))
 
     def read(self, streams: Sequence[str], timeout: timedelta) -> list[StreamEntry]:
@@ -82,7 +81,6 @@ class RocketMqBusTransport:
             self._interrupted.set_result([])
 
     def close(self) -> None:
-        """Close all connections."""
         self.interrupt()
         self._poll([])
         with self._lock:

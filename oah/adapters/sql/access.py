@@ -44,7 +44,7 @@ _IS_VALID = api_keys.c.revoked_at.is_(None) & (api_keys.c.expires_at.is_(None) |
 
 
 class AccessRepository(Repository):
-    """Repository for workspaces and API keys."""
+    """Repository for workspaces and API keys. Implements `AccessStore`, which documents the methods."""
 
     def create_workspace(
         self,
@@ -207,7 +207,6 @@ class AccessRepository(Repository):
         return self.get_keys_by_digest([digest]).get(digest)
 
     def get_keys_by_digest(self, digests: Collection[str]) -> Mapping[str, ApiKey]:
-        """Return the matching keys, indexed by digest."""
         if not digests:
             return {}
         statement = select(api_keys.c.digest, *pick_columns(api_keys, KEY_COLUMNS))
@@ -236,10 +235,6 @@ class AccessRepository(Repository):
             return key
 
     def revoke_person(self, person: str, workspace_id: WorkspaceId | None, *, keep_keys: bool, by: str) -> list[ApiKey]:
-        """Revoke a person's sign-ins and, unless `keep_keys` is set, the keys that they created.
-
-        Returns the keys that this call has revoked. Raises `NotFound` if the person has none, valid or not.
-        """
         require_storable(person=person, by=by)
         theirs = [api_keys.c.person == person]
         if workspace_id is not None:

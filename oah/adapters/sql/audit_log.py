@@ -36,10 +36,9 @@ def write_audit_entries(connection: Connection, rows: Sequence[Mapping[str, Any]
 
 
 class AuditRepository(Repository):
-    """Repository for the audit log."""
+    """Repository for the audit log. Implements `AuditStore`, which documents the methods."""
 
     def list_audit_entries(self, where: AuditFilter) -> Page[AuditRow]:
-        """List matching audit entries, newest first."""
         if where.limit < 1:
             raise InvalidRequest("limit must be at least 1")
         limit = min(where.limit, MAX_PAGE_SIZE)
@@ -70,7 +69,7 @@ class AuditRepository(Repository):
         return Page(tuple(map(_entry_from_row, rows[:limit])), str(rows[limit - 1].id) if len(rows) > limit else None)
 
     def record_action(self, by: str, action: str, subject: str, data: Mapping[str, Any]) -> None:
-        """Write one audit entry in its own transaction."""
+        # The entry has its own transaction.
         with self._database.write() as connection:
             write_audit_entries(connection, [build_audit_entry(by, action, subject, data)])
 

@@ -68,7 +68,7 @@ class SqlBlobs:
         return None if stat is None else stat[1]
 
     def keys(self, prefix: str = "") -> Iterator[str]:
-        """Scan a range of the primary key, which sorts bytewise: "~" follows every character allowed in a key."""
+        # Scan a range of the primary key, which sorts bytewise: "~" follows every character allowed in a key.
         query = select(_chunk.key).where(_chunk.key >= prefix, _chunk.key < f"{prefix}~", _chunk.start == 0)
         query = query.order_by(_chunk.key).limit(_KEYS_PER_QUERY)
         after = ""

@@ -34,7 +34,6 @@ class ChangeRepository(Repository):
     """Implements `ChangeStore`."""
 
     def put_change(self, change: Change) -> None:
-        """Create a change, or replace its options."""
         options = sanitize_json({"session": encode_template(change.session), "run": change.run})
         key = {"workspace_id": change.workspace_id, "name": change.name}
         with self._transaction() as transaction:
@@ -44,13 +43,11 @@ class ChangeRepository(Repository):
             transaction.connection.execute(row.on_conflict_do_update(index_elements=key, set_={"options": options}))
 
     def find_change(self, workspace_id: WorkspaceId, name: str) -> Change | None:
-        """Return a change, if it exists."""
         with self._database.read() as connection:
             row = connection.execute(select(changes).filter_by(workspace_id=workspace_id, name=name)).first()
         return None if row is None else _change_from_row(row)
 
     def list_changes(self, workspace_id: WorkspaceId | None) -> list[tuple[Change, int]]:
-        """List the changes of one workspace or of all with the number of their members, newest first."""
         own = (change_members.c.workspace_id == changes.c.workspace_id, change_members.c.change == changes.c.name)
         query = select(changes, select(func.count()).where(*own).scalar_subquery().label("members"))
         if workspace_id is not None:
@@ -60,7 +57,6 @@ class ChangeRepository(Repository):
             return decode_readable(lambda row: (_change_from_row(row), row.members), rows)
 
     def list_members(self, workspace_id: WorkspaceId, name: str, only: Collection[str] | None = None) -> list[Member]:
-        """List a change's members by repository, or `only` those of some repositories."""
         query = select(change_members).filter_by(workspace_id=workspace_id, change=name)
         with self._database.read() as connection:
             if only is not None:
@@ -69,7 +65,6 @@ class ChangeRepository(Repository):
         return sorted(members, key=lambda each: each.key.repository)
 
     def submit(self, member: Member, run: NewRun, session: Session | None, limits: SubmitLimits) -> AcceptedRun | None:
-        """Save a member, a run and any new session atomically."""
         state = {name: getattr(member, name) for name in _STATE_FIELDS} | {"texts": sanitize_json(member.texts)}
         values: dict[str, Any] = {"version": member.version + 1, "state": state, "refusal": None}
         if session is not None:
@@ -95,22 +90,18 @@ class ChangeRepository(Repository):
             return accepted
 
     def record_refusal(self, key: MemberKey, reason: str) -> None:
-        """Record why a start was not accepted."""
         with self._transaction() as transaction:
             _ensure_member(transaction, key)
             change = update(change_members).filter_by(**asdict(key)).values(refusal=sanitize_optional_text(reason))
             transaction.connection.execute(change)
 
     def set_stopped(self, key: MemberKey, *, is_stopped: bool) -> None:
-        """Turn a member's automatic repairs off or on."""
         self._update_member(key, is_stopped=is_stopped)
 
     def mark_withdrawn(self, key: MemberKey) -> None:
-        """Record that the change is about to close its own pull request."""
         self._update_member(key, is_withdrawn=True)
 
     def attach_repair(self, key: MemberKey, session_id: SessionId, *, earlier_usage: Usage) -> None:
-        """Record the session that the watch is about to create for a member."""
         self._update_member(key, repair_session_id=session_id, earlier_usage=asdict(earlier_usage))
 
     def _update_member(self, key: MemberKey, **values: Any) -> None:
@@ -118,7 +109,6 @@ class ChangeRepository(Repository):
             connection.execute(update(change_members).filter_by(**asdict(key)).values(values))
 
     def list_firings(self, schedule_id: str | None = None) -> list[PendingFiring]:
-        """List the unfinished firings of all schedules, or of one."""
         query = select(change_firings).order_by(change_firings.c.schedule_id)
         if schedule_id is not None:
             query = query.filter_by(schedule_id=schedule_id)
@@ -126,7 +116,6 @@ class ChangeRepository(Repository):
             return decode_readable(_firing_from_row, connection.execute(query))
 
     def advance_firing(self, firing: PendingFiring, done: Collection[str]) -> None:
-        """Remove repositories from a firing, unless a later one has replaced it."""
         key = {"schedule_id": firing.schedule_id}
         with self._database.write() as connection:
             row = connection.execute(select(change_firings).filter_by(**key).with_for_update()).first()
@@ -138,7 +127,6 @@ class ChangeRepository(Repository):
                 connection.execute(delete(change_firings).filter_by(**key))
 
     def reserve_request(self, forge: str, kind: RequestKind, window: Window, *, patience: float) -> float:
-        """Reserve a request to the forge at an origin, and return the wait."""
         key = {"forge": forge, "kind": kind}
         with self._transaction() as transaction:
             connection = transaction.connection

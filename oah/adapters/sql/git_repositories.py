@@ -31,7 +31,6 @@ class GitDefinitionRepository(Repository):
     """Implements `RepositoryStore`."""
 
     def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:
-        """Create or replace a repository, and update the copies in its open sessions."""
         values, previous = {"fields": dict(fields)}, self.list_repositories(workspace_id).get(name)
         with self._transaction() as transaction:
             row = transaction.upsert(repositories).values(workspace_id=workspace_id, name=name, **values)
@@ -63,7 +62,6 @@ class GitDefinitionRepository(Repository):
                         connection.execute(update(sessions).filter_by(id=session_id).values(options=updated))
 
     def list_repositories(self, workspace_id: WorkspaceId) -> dict[str, dict[str, Any]]:
-        """Return each repository's fields, including its name, ordered by name."""
         query = select(repositories).filter_by(workspace_id=workspace_id).order_by(repositories.c.name)
         with self._database.read() as connection:
             rows = connection.execute(query).all()
@@ -74,7 +72,6 @@ class GitDefinitionRepository(Repository):
         }
 
     def delete_repository(self, workspace_id: WorkspaceId, name: str, *, by: str) -> dict[str, Any]:
-        """Delete a repository and return its fields. Raises `NotFound`."""
         statement = delete(repositories).filter_by(workspace_id=workspace_id, name=name)
         with self._database.write() as connection:
             fields = connection.execute(statement.returning(repositories.c.fields)).scalar()
@@ -86,7 +83,6 @@ class GitDefinitionRepository(Repository):
         return {"name": name, **decode_repository(fields)}
 
     def record_checkout(self, fence: RunFence, checkout: Checkout) -> bool:
-        """Store the session's checkout state, or return False if the fence no longer matches."""
         attempt = select(runs.c.id).filter_by(id=fence.run_id, attempt=fence.attempt, claim_token=fence.token)
         is_active = attempt.where(runs.c.status.in_(("running", "waiting_tool"))).exists()
         statement = update(sessions).where(sessions.c.id == fence.session_id, is_active)
@@ -98,7 +94,6 @@ class GitDefinitionRepository(Repository):
             return True
 
     def find_environment_file(self, workspace_id: WorkspaceId, name: str) -> tuple[SessionId, FileCopy] | None:
-        """Return a stored repository's newest session that has looked for its file, with the result."""
         query = select(sessions.c.id, sessions.c.checkout).where(
             sessions.c.workspace_id == workspace_id,
             sessions.c.options[("repository", "name")].as_string() == name,
@@ -111,7 +106,6 @@ class GitDefinitionRepository(Repository):
         return None if row is None else (SessionId(row.id), from_stored(FileCopy, row.checkout["environment"]))
 
     def list_served(self, pool: str) -> list[SpareKey]:
-        """Return the repository of each of a pool's recent sessions that has checked one out, newest first."""
         recent = select(sessions.c.id).order_by(sessions.c.id.desc()).limit(_SEARCHED_SESSIONS)
         query = select(sessions.c.workspace_id, sessions.c.options).where(
             sessions.c.id.in_(recent),
@@ -129,7 +123,6 @@ class GitDefinitionRepository(Repository):
         return served
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
-        """Return the whole change as the latest run captured it."""
         with self._database.read() as connection:
             return read_last_session_diff(connection, session_id)
 

@@ -18,7 +18,6 @@ class LoginRepository(Repository):
     """SQL implementation of `LoginStore`."""
 
     def create_login(self, code_digest: str, key_id: KeyId, lifetime: timedelta) -> None:
-        """Store a one-time code, and delete expired codes and tokens."""
         expires_at = now_plus_us(lifetime // MICROSECOND)
         with self._database.write() as connection:
             connection.execute(delete(logins).where(logins.c.expires_at <= now()))
@@ -27,7 +26,7 @@ class LoginRepository(Repository):
             )
 
     def redeem_login(self, code_digest: str, token_digest: str, lifetime: timedelta) -> bool:
-        """Replace a code with a token in one statement, so that only one caller can succeed."""
+        # One statement replaces the code, so only one caller can succeed.
         statement = (
             update(logins)
             .where(logins.c.digest == code_digest, ~logins.c.redeemed, logins.c.expires_at > now())
@@ -37,7 +36,6 @@ class LoginRepository(Repository):
             return connection.execute(statement).rowcount == 1
 
     def get_login_key(self, token_digest: str) -> ApiKey | None:
-        """Return the key behind an unexpired token."""
         statement = select(*pick_columns(api_keys, KEY_COLUMNS)).where(
             api_keys.c.id == logins.c.key_id,
             logins.c.digest == token_digest,
@@ -49,12 +47,10 @@ class LoginRepository(Repository):
         return None if row is None else api_key_from_row(row)
 
     def delete_login(self, token_digest: str) -> None:
-        """Delete a token if it exists."""
         with self._database.write() as connection:
             connection.execute(delete(logins).where(logins.c.digest == token_digest))
 
     def create_terminal_login(self, code: str, key_digest: str, lifetime: timedelta, *, limit: int) -> bool:
-        """Store a terminal's request for a key. Returns False if `limit` requests are waiting already."""
         expires_at = now_plus_us(lifetime // MICROSECOND)
         with self._database.write() as connection:
             connection.execute(delete(terminal_logins).where(terminal_logins.c.expires_at <= now()))
@@ -64,7 +60,6 @@ class LoginRepository(Repository):
             return True
 
     def take_terminal_login(self, code: str) -> str | None:
-        """Delete an unexpired request and return the digest of its key. Only one caller can succeed."""
         c = terminal_logins.c
         statement = delete(terminal_logins).where(c.code == code, c.expires_at > now()).returning(c.key_digest)
         with self._database.write() as connection:

@@ -37,7 +37,7 @@ KEPT_INCARNATIONS = 100
 
 
 class SqliteOutcomeSpool:
-    """Outcome spool backed by a SQLite file."""
+    """Outcome spool backed by a SQLite file. Implements `OutcomeSpool`, which documents the methods."""
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -48,7 +48,6 @@ class SqliteOutcomeSpool:
         self._db.executescript(_SCHEMA)
 
     def save(self, settlements: Sequence[Settlement]) -> None:
-        """Store outcomes, ignoring duplicates. Raises `Unavailable` if the write fails."""
         rows = [
             (s.fence.run_id, s.fence.attempt, s.fence.token, s.fence.session_id, json.dumps(_serialize(s)))
             for s in settlements
@@ -60,7 +59,6 @@ class SqliteOutcomeSpool:
             )
 
     def list_pending(self) -> list[Settlement]:
-        """Return the spooled outcomes, oldest first."""
         with self._lock:
             rows = self._db.execute(
                 "SELECT run_id, attempt, token, session_id, body FROM outcomes ORDER BY rowid"
@@ -68,7 +66,6 @@ class SqliteOutcomeSpool:
         return [_deserialize(*row) for row in rows]
 
     def mark_delivered(self, fences: Sequence[RunFence]) -> None:
-        """Delete outcomes that have been delivered to the store."""
         with self._lock:
             self._db.executemany(
                 "DELETE FROM outcomes WHERE run_id = ? AND attempt = ? AND token = ?",
@@ -76,7 +73,6 @@ class SqliteOutcomeSpool:
             )
 
     def worker_ids(self) -> tuple[str, ...]:
-        """Return the IDs of recent worker incarnations, newest first."""
         with self._lock:
             rows = self._db.execute(
                 "SELECT worker_id FROM incarnations ORDER BY rowid DESC LIMIT ?", (KEPT_INCARNATIONS,)
@@ -84,7 +80,6 @@ class SqliteOutcomeSpool:
         return tuple(str(row[0]) for row in rows)
 
     def record_worker_id(self, worker_id: str) -> None:
-        """Record a worker incarnation."""
         with self._lock:
             self._db.execute("INSERT OR IGNORE INTO incarnations (worker_id) VALUES (?)", (worker_id,))
 

@@ -31,22 +31,19 @@ CAPPABLE_KINDS = (GroupKind.ALL, GroupKind.PROFILE)
 
 
 class PauseRepository(Repository):
-    """Repository for pauses and concurrency caps."""
+    """Repository for pauses and concurrency caps. Implements `PauseStore`, which documents the methods."""
 
     def list_pauses(self) -> list[Pause]:
-        """List all pauses, ordered by group."""
         with self._database.read() as connection:
             rows = connection.execute(select(pauses).order_by(pauses.c.kind, pauses.c.subject))
             return decode_readable(_pause_from_row, rows)
 
     def list_over_budget(self) -> list[WorkspaceId]:
-        """List the workspaces whose budget is exhausted. They are dispatched as if paused."""
         statement = select(budgets.c.workspace_id).where(budgets.c.exhausted_until > now())
         with self._database.read() as connection:
             return sorted(connection.execute(statement).scalars())
 
     def pause_group(self, group: Group, *, by: str, reason: str | None = None) -> Pause:
-        """Pause a group, or return its existing pause unchanged."""
         require_storable(name=group.name, by=by, reason=reason)
         with self._exclusive_write() as connection:
             if group.kind is GroupKind.WORKSPACE:
@@ -59,17 +56,14 @@ class PauseRepository(Repository):
             return _pause_from_row(connection.execute(_select_group(pauses, group)).one())
 
     def resume_group(self, group: Group, *, by: str) -> bool:
-        """Resume a group and return whether it was paused."""
         return self._drop(pauses, group, by, "resumed")
 
     def list_caps(self) -> list[Cap]:
-        """List the global and per-profile caps. Workspace caps are stored with the workspace."""
         with self._database.read() as connection:
             rows = connection.execute(select(caps).order_by(caps.c.kind, caps.c.subject))
             return decode_readable(_cap_from_row, rows)
 
     def set_cap(self, group: Group, max_active_runs: int, *, by: str) -> Cap:
-        """Set a group's cap. Setting the same value again has no effect."""
         require_storable(name=group.name, by=by)
         if group.kind not in CAPPABLE_KINDS:
             raise InvalidRequest(
@@ -85,7 +79,6 @@ class PauseRepository(Repository):
             return _cap_from_row(connection.execute(_select_group(caps, group)).one())
 
     def drop_cap(self, group: Group, *, by: str) -> bool:
-        """Remove a group's cap and return whether it had one."""
         return self._drop(caps, group, by, "cap_dropped")
 
     @contextmanager

@@ -26,10 +26,9 @@ from oah.ports.store.protocol import Page
 
 
 class ScalingRepository(Repository):
-    """Repository for scaling decisions."""
+    """Repository for scaling decisions. Implements `ScalingStore`, which documents the methods."""
 
     def list_scale_decisions(self, where: DecisionFilter) -> Page[ScaleDecision]:
-        """List the decisions for one pool or for all, newest first."""
         statement = select(table)
         if where.pool is not None:
             statement = statement.where(table.c.pool == where.pool)
@@ -54,10 +53,7 @@ class ScalingRepository(Repository):
     def add_decision(
         self, decision: NewDecision, *, over: ScaleDecision | None = None, orders: Sequence[NewWorkerCommand] = ()
     ) -> ScaleDecision:
-        """Insert a decision and queue its commands.
-
-        A unique index allows one open decision per pool, so a competing leader gets `Conflict`.
-        """
+        # A unique index allows one open decision for each pool, so a competing leader gets `Conflict`.
         values = {
             "id": decision.id,
             "pool": decision.pool,
@@ -95,7 +91,6 @@ class ScalingRepository(Repository):
         by: str,
         orders: Sequence[NewWorkerCommand] = (),
     ) -> ScaleDecision:
-        """Update a decision and queue its commands, or raise `Conflict` if its version has changed."""
         values = {"outcome": outcome.value, "detail": dict(detail), "going": _serialize_removals(going)}
         statement = _build_versioned_update(decision).values(**values, version=decision.version + 1).returning(table)
         with self._database.write() as connection:

@@ -25,10 +25,9 @@ _Record = TypeVar("_Record", EncryptedSecret, SecretSummary)
 
 
 class SecretRepository(Repository):
-    """Repository for encrypted secrets."""
+    """Repository for encrypted secrets. Implements `SecretStore`, which documents the methods."""
 
     def put_secret(self, secret: EncryptedSecret, *, by: str) -> SecretSummary:
-        """Create or replace a secret. Without an origin, it keeps the one that it has."""
         key = {"workspace_id": secret.workspace_id, "name": secret.name}
         values = {"key_id": secret.key_id, "ciphertext": secret.ciphertext, "updated_at": now(), "updated_by": by}
         with self._transaction() as transaction:
@@ -65,7 +64,6 @@ class SecretRepository(Repository):
             return _audit(connection, by, "secret.deleted", stored)
 
     def reencrypt_secrets(self, convert: Callable[[EncryptedSecret], EncryptedSecret], *, by: str) -> int:
-        """Replace every ciphertext in one transaction, and return their number."""
         with self._database.write() as connection:
             count = sum(_reencrypt(connection, table, convert) for table in (secrets, bound_secrets))
             write_audit_entries(connection, [build_audit_entry(by, "secret.reencrypted", "all", {"count": count})])

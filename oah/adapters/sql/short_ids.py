@@ -28,7 +28,6 @@ class ShortIdRepository(Repository):
     def find_ids(
         self, kind: IdKind, workspace_id: WorkspaceId | None, *, prefix: str, suffix: str | None, limit: int
     ) -> list[str]:
-        """Return IDs that start with `prefix` or end with `suffix`."""
         table = _TABLES[kind]
         matches = table.c.id.startswith(prefix, autoescape=True)
         matches &= table.c.id.between(prefix, prefix + "z" * 26)  # Unlike LIKE, a range uses the primary key.

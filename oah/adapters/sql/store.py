@@ -148,16 +148,13 @@ class SqlStore:
         migrate(self._database)
 
     def build_indexes(self) -> bool:
-        """Build the missing lookup indexes without blocking writes, and return whether all exist now."""
         return self._database.build_indexes()
 
     def check(self) -> None:
-        """Raise `Unavailable` if the database is unreachable, is read-only or has no schema."""
         with self._database.read() as connection:
             connection.exec_driver_sql("SELECT 1 FROM workspaces LIMIT 1").all()
 
     def now(self) -> float:
-        """Return the database time in seconds since the Unix epoch."""
         with self._database.read() as connection:
             timestamp = connection.execute(_NOW).scalar_one()
         return to_us(timestamp) / 1_000_000

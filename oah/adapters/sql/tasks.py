@@ -35,7 +35,6 @@ class TaskRepository(Repository):
     """Implements `TaskStore`."""
 
     def read_work(self, session_ids: Collection[SessionId]) -> dict[SessionId, Work]:
-        """Describe the sessions that exist."""
         with self._database.read() as connection:
             chosen = in_values(connection, sessions.c.id, session_ids)
             rows = connection.execute(select(*pick_columns(sessions, SESSION_COLUMNS), *_select_runs()).where(chosen))
@@ -58,7 +57,6 @@ class TaskRepository(Repository):
         }
 
     def read_pull_requests(self, keys: Collection[PullRequestKey]) -> dict[PullRequestKey, PullRequestRecord]:
-        """Return the last known state of each pull request."""
         c = pull_requests.c
         is_watched = and_(watches.c.workspace_id == c.workspace_id, watches.c.name == c.repository)
         query = select(c.workspace_id, c.repository, c.number, c.state, c.checks, watches.c.id)
@@ -72,15 +70,13 @@ class TaskRepository(Repository):
         return {key: _record_from_row(key[2], rows.get(tuple(_identify(key).values()))) for key in keys}
 
     def record_state(self, key: PullRequestKey, state: str) -> None:
-        """Record that a pull request is open, merged or closed, if a session has opened it."""
         record_state(self._database, _identify(key), state)
 
     def record_checks(self, key: PullRequestKey, checks: CheckCounts | None) -> None:
-        """Record a pull request's checks."""
         self._write_checks(key, None if checks is None else asdict(checks))
 
     def record_conflict(self, key: PullRequestKey, *, has_conflict: bool) -> None:
-        """Record an unwatched pull request's conflict in place of its checks, which only a watch reads."""
+        # The conflict is stored in place of the checks, which only a watch reads.
         self._write_checks(key, _CONFLICT if has_conflict else None)
 
     def _write_checks(self, key: PullRequestKey, value: Mapping[str, int] | None) -> None:

@@ -81,7 +81,6 @@ class UsageRepository(Repository):
     def usage_by_agent(
         self, workspace_id: WorkspaceId, *, since: date | None = None, until: date | None = None
     ) -> Mapping[str, Usage]:
-        """Return the totals per agent profile between two UTC days, both included."""
         with self._database.read() as connection:
             sql = self._database.statements(connection)
             return defer_sums_by_agent(sql, workspace_id, since or date.min, until or date.max)()
@@ -89,14 +88,12 @@ class UsageRepository(Repository):
     def usage_by_actor(
         self, workspace_id: WorkspaceId, *, since: date | None = None, until: date | None = None
     ) -> Mapping[str, Mapping[str, Usage]]:
-        """Return each actor's totals per agent profile. Child runs count for the actor of their first ancestor."""
         with self._database.read() as connection:
             return sum_by_actor(connection, workspace_id, since or date.min, until or date.max)
 
     def usage_by_repository(
         self, workspace_id: WorkspaceId, *, since: date | None, until: date | None, actor: str | None
     ) -> Mapping[str, RepositoryUsage]:
-        """Return each repository's totals and pull requests, for one actor or for all, ordered by name."""
         scope = (workspace_id, since or date.min, until or date.max, actor)
         with self._database.read() as connection:
             totals = sum_by_repository(connection, *scope)
@@ -114,7 +111,6 @@ class UsageRepository(Repository):
         }
 
     def list_metered_workspaces(self, *, since: date | None) -> list[WorkspaceId]:
-        """Return the workspaces that have a budget, or usage since a UTC day, ordered by name."""
         used = workspace_usage.c
         has_usage = exists().where(used.workspace_id == workspaces.c.id, used.day >= (since or date.min))
         statement = select(workspaces.c.id).where(has_usage | workspaces.c.id.in_(select(budgets.c.workspace_id)))
@@ -123,14 +119,12 @@ class UsageRepository(Repository):
             return list(connection.scalars(statement.order_by(workspaces.c.name)))
 
     def get_budget(self, workspace_id: WorkspaceId) -> BudgetStatus | None:
-        """Return the workspace's budget, or None if it has none."""
         with self._database.read() as connection:
             sql = self._database.statements(connection)
             rows = sql.execute(_READ_BUDGET, workspace=workspace_id)()
             return _defer_status(sql, rows[0])() if rows else None
 
     def set_budget(self, workspace_id: WorkspaceId, budget: Budget | None, *, by: str) -> BudgetStatus | None:
-        """Replace or remove the budget, and write an audit entry."""
         values = {} if budget is None else {**asdict(budget), "period": budget.period.value}
         with self._transaction() as transaction:
             connection = transaction.connection
@@ -145,12 +139,10 @@ class UsageRepository(Repository):
             return _enforce_budgets(transaction.hot, [workspace_id]).get(workspace_id)
 
     def record_usage(self, fence: RunFence, total: Usage, model: str = "") -> None:
-        """See `UsageStore`."""
         with self._hot_transaction([fence.session_id]) as transaction:
             AttemptLedger(transaction, [fence]).record_usage(fence, total, model)
 
     def list_limits(self, run_id: RunId, workspace_id: WorkspaceId) -> list[UsageLimit]:
-        """See `UsageStore`."""
         with self._database.lookup() as sql:
             budget = sql.execute(_READ_BUDGET, workspace=workspace_id)
             limits = [
@@ -164,14 +156,12 @@ class UsageRepository(Repository):
         return limits
 
     def has_limited_run(self, session_id: SessionId) -> bool:
-        """See `UsageStore`."""
         limit = func.coalesce(runs.c.options["max_tokens"].as_float(), runs.c.options["max_cost_usd"].as_float())
         statement = select(runs.c.report["usage"]).where(runs.c.session_id == session_id, limit.is_not(None))
         with self._database.read() as connection:
             return any(map(usage_from_dict, connection.scalars(statement).all()))
 
     def hold_key(self, digest: str, wait: timedelta) -> None:
-        """See `UsageStore`."""
         c = provider_holds.c
         with self._transaction() as transaction:
             row = transaction.upsert(provider_holds).values(key_digest=digest, held_until=_after(wait))
@@ -185,13 +175,11 @@ class UsageRepository(Repository):
             transaction.connection.execute(delete(provider_holds).where(c.key_digest.in_(expired)))
 
     def find_key_hold(self, digest: str) -> timedelta:
-        """See `UsageStore`."""
         with self._database.lookup() as sql:
             ages = [row.age for row in sql.execute(_READ_KEY_HOLD, digest=digest)()]
         return timedelta(microseconds=-min([0, *ages]))
 
     def mark_held(self, fence: RunFence, wait: timedelta, message: str = "") -> None:
-        """See `UsageStore`."""
         key = {"run_id": fence.run_id, "attempt": fence.attempt}
         until = _after(wait) if wait > timedelta(0) else None
         with self._transaction([fence.session_id]) as transaction:

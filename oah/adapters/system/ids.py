@@ -33,7 +33,6 @@ class SystemIds:
         self._random = random.SystemRandom()
 
     def new(self, kind: str) -> str:
-        """Return a unique, sortable ID of the form `<kind>_<26 characters>`."""
         with self._lock:
             now_ms = self._milliseconds()
             if now_ms > self._last_ms:
@@ -46,11 +45,9 @@ class SystemIds:
         return f"{kind}_{_leading_digits(number >> 10)}{_DIGIT_PAIRS[number & 1023]}"
 
     def nonce(self) -> str:
-        """Return 128 random bits as 32 hex digits."""
         return secrets.token_hex(16)
 
     def random_fraction(self) -> float:
-        """Return a random number in [0, 1)."""
         return self._random.random()
 
 

@@ -39,7 +39,6 @@ class RemoteDirectory:
         return [FileEntry(*row) for row in json.loads(content.getvalue())]
 
     def write(self, upload: Upload) -> None:
-        """Create or replace a file atomically."""
         self._call("write", upload, io.BytesIO())
 
     def _call(self, operation: str, request: Upload, content: IO[bytes]) -> None:

@@ -36,7 +36,10 @@ _library_log.setLevel(logging.ERROR)
 
 
 class WebSocketServer:
-    """Implementation of the server port in `oah.ports.worker_server` on a bound socket."""
+    """Implementation of the server port in `oah.ports.worker_server` on a bound socket.
+
+    Implements `EndpointServer`, which documents the methods.
+    """
 
     def __init__(
         self,
@@ -71,7 +74,6 @@ class WebSocketServer:
 
     @property
     def address(self) -> tuple[str, int]:
-        """The host and port that the server listens on."""
         return self._address
 
     def serve(self) -> None:

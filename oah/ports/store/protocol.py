@@ -209,9 +209,9 @@ class AttemptStore(Protocol):
     def mark(
         self, worker_id: WorkerId, table: Sequence[tuple[SessionId, ClaimToken]], *, timeout: timedelta
     ) -> MarkReply:
-        """Update the liveness mark of the worker's owner rows that match `table`.
+        """Refresh the liveness marks of the owner rows that match `table`, and report the worker's owned sessions.
 
-        Uses a dedicated connection and gives up after `timeout`.
+        Uses a dedicated connection. Raises Unavailable after `timeout`, in which case no lease is confirmed.
         """
         ...
 
@@ -230,7 +230,10 @@ class QueueStore(Protocol):
     def list_queued_sessions(
         self, epoch: EpochId, *, after: SessionId | None, limit: int, wrong_epoch_only: bool = False
     ) -> list[QueuedSession]:
-        """List sessions with queued runs in ID order after `after`, using one index probe per session."""
+        """List sessions with queued runs in ID order after `after`, using one index probe per session.
+
+        `wrong_epoch_only` restricts the list to sessions that are not yet enqueued in this epoch.
+        """
         ...
 
     def get_queued_sessions(self, sessions: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]: ...
@@ -283,7 +286,7 @@ class RecoveryStore(Protocol):
 
     def current_epoch(self) -> EpochId | None: ...
     def mint_epoch(self, new: EpochId, *, over: EpochId | None) -> bool:
-        """Add an epoch to `dispatch_epochs` if the newest one is still `over`."""
+        """Add an epoch if the newest one is still `over`. Return False if another process has added one first."""
         ...
 
     def has_epoch(self, epoch: EpochId) -> bool: ...
@@ -636,7 +639,7 @@ class Store(Protocol):
         ...
 
     def check(self) -> None:
-        """Run a cheap connectivity check. Raises Unavailable."""
+        """Raise Unavailable if the database is unreachable, is read-only or has no schema. The check is cheap."""
         ...
 
     def now(self) -> float:

@@ -175,7 +175,7 @@ class DeliveryStore(Protocol):
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[WebhookDelivery]:
-        """List a webhook's deliveries, newest first."""
+        """List a webhook's deliveries, newest first. Raises NotFound if the webhook does not exist."""
         ...
 
     def get_delivery(self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None) -> WebhookDelivery: ...

@@ -137,11 +137,9 @@ class AttemptControl:
     # --- TurnControl ---
 
     def cancel_requested(self) -> bool:
-        """See ports.agent.TurnControl."""
         return self.assignment.is_stopped() or self.is_cancelled()
 
     def kill_after(self) -> timedelta | None:
-        """See ports.agent.TurnControl."""
         return timedelta(0) if self.assignment.is_stopped() else self.lease.kill_after
 
     def overdue(self) -> TimeoutReason | None:
@@ -211,26 +209,20 @@ class AgentControl:
         return self.is_abandoned or (requests is not None and requests.must_interrupt()) or self.attempt.is_cancelled()
 
     def kill_after(self) -> timedelta | None:
-        """See ports.agent.TurnControl."""
         return self.attempt.lease.kill_after
 
     def overdue(self) -> TimeoutReason | None:
-        """See ports.agent.TurnControl."""
         return self.attempt.overdue()
 
     def idle_for(self, seen: timedelta) -> timedelta | None:
-        """See ports.agent.TurnControl."""
         return self.attempt.idle_for(seen)
 
     def answer(self, question: Question) -> str | None:
-        """See ports.agent.TurnControl."""
         return self.attempt.answer(question, self.answer_rules)
 
     def on_step(self, report: StepReport) -> None:
-        """See ports.agent.TurnControl."""
         self.attempt.on_step(report)
 
     def on_output(self, text: str) -> None:
-        """See ports.agent.TurnControl."""
         if self.shows_output:
             self.attempt.on_output(text)

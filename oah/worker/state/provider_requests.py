@@ -339,35 +339,28 @@ class Request:
         return hashlib.sha256("\n".join(filter(None, (*parts, self.model))).encode(errors="replace")).hexdigest()[:16]
 
     def admit(self, model: str) -> Forward | Hold | Refuse:
-        """See ports.proxy.Ticket."""
         self.model = model
         digest, until = self._held or ("", 0.0)
         wait = self._requests.time_until(until) if digest == self.digest else timedelta(0)
         return self._requests.admit(self, own_wait=wait)
 
     def hold_key(self, wait: timedelta, message: str) -> None:
-        """See ports.proxy.Ticket."""
         self.refusal = message
         self._held = self.digest, self._requests.hold_key(self, wait)
 
     def record_latency(self, seconds: float) -> None:
-        """See ports.proxy.Ticket."""
         self._requests.record_latency(self, seconds)
 
     def record_outcome(self, failure: ProviderFailure | None) -> None:
-        """See ports.proxy.Ticket."""
         self._requests.record_outcome(self, failure)
 
     def report(self, usage: Usage, model: str) -> None:
-        """See ports.proxy.Ticket."""
         self._requests.report(self, usage, model)
 
     def report_uncounted(self) -> None:
-        """See ports.proxy.Ticket."""
         self._requests.report_uncounted(self)
 
     def save(self) -> bool:
-        """See ports.proxy.Ticket."""
         try:
             self._requests.save()
         except Unavailable:
@@ -377,5 +370,4 @@ class Request:
         return True
 
     def close(self) -> None:
-        """See ports.proxy.Ticket."""
         self._requests.close(self)

@@ -63,7 +63,7 @@ class DirectClient(ABC):
         return Call(RpcError(METHOD_NOT_FOUND, f"the protocol has no authentication method {method!r}"))
 
     def poll(self, seconds: float) -> list[Json | UserRequest]:
-        """See `Client`. It returns early only if there is news, so that an empty result means an empty pipe."""
+        # It returns early only if there is news, so that an empty result means an empty pipe.
         deadline = time.monotonic() + seconds
         before = len(self._awaited), self._turn.response
         self._exchange(0)
@@ -75,7 +75,6 @@ class DirectClient(ABC):
         return received
 
     def has_other_calls(self, call_id: str) -> bool:
-        """See `Client`."""
         try:
             self._exchange(PEEK_SECONDS)
         except AgentError:
@@ -83,7 +82,6 @@ class DirectClient(ABC):
         return mentions_other_calls(self._received, call_id)
 
     def answer(self, request: UserRequest, response: Json | None) -> None:
-        """See `Client`."""
         for key, (asked, respond) in self._asked.items():
             if asked is request:
                 self._withdraw(key)
@@ -91,11 +89,9 @@ class DirectClient(ABC):
                 return
 
     def fileno(self) -> int:
-        """See `Client`."""
         return self._connection.fileno()
 
     def close(self) -> None:
-        """See `Client`."""
         self._connection.close()
 
     def _exchange(self, seconds: float) -> None:

@@ -63,7 +63,6 @@ class ClaudeClient(DirectClient):
     # Messages to the program
 
     def initialize(self, *, subagents: bool) -> Call:
-        """See `Client`."""
         self._control("initialize", self._settings, complete(self._startup, self._read_capabilities))
         return self._startup
 
@@ -72,15 +71,12 @@ class ClaudeClient(DirectClient):
         return CAPABILITIES
 
     def new_session(self, settings: Json) -> Call:
-        """See `Client`."""
         return Call({"sessionId": self.session_id})
 
     def load_session(self, settings: Json, *, replay: bool) -> Call:
-        """See `Client`."""
         return Call(self._resume_error or {})
 
     def set_mode(self, mode: str) -> Call:
-        """See `Client`."""
         if mode == OWN_MODE:
             return Call({})
         call = Call()
@@ -88,13 +84,11 @@ class ClaudeClient(DirectClient):
         return call
 
     def set_title(self, title: str) -> Call:
-        """See `Client`."""
         call = Call()
         self._control("rename_session", {"title": title}, complete(call))
         return call
 
     def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
-        """See `Client`."""
         self._turn = Call()
         self._result = self._rejection = None
         self._queued_inputs.clear()
@@ -102,14 +96,12 @@ class ClaudeClient(DirectClient):
         return self._turn
 
     def steer(self, text: str) -> Call:
-        """See `Client`."""
         if self._turn.response is not None:
             return Call({})
         self._queued_inputs.add(self._send_input(text, (), is_literal=True))
         return Call({"outcome": "injected"})
 
     def cancel(self) -> None:
-        """See `Client`."""
         turn = self._turn
 
         def end_turn(_: object) -> None:

@@ -49,7 +49,6 @@ class CodexClient(DirectClient):
     # Messages to the program
 
     def initialize(self, *, subagents: bool) -> Call:
-        """See `Client`."""
 
         def acknowledge(server: Json) -> Json:
             self._introduce(version=extract_version(get_text(server, "userAgent").partition("/")[2]) or "")
@@ -60,11 +59,9 @@ class CodexClient(DirectClient):
         return self._call("initialize", {"clientInfo": client, "capabilities": {"experimentalApi": True}}, acknowledge)
 
     def new_session(self, settings: Json) -> Call:
-        """See `Client`."""
         return self._call("thread/start", self._describe_thread(settings["cwd"]), self._enter_thread)
 
     def load_session(self, settings: Json, *, replay: bool) -> Call:
-        """See `Client`."""
         params = {**self._describe_thread(settings["cwd"]), "threadId": self.session_id, "excludeTurns": True}
         if self._mode is codex.PROGRAMS_MODE:
             return self._resume_as_new({**params, "cwd": settings["cwd"]})
@@ -99,18 +96,16 @@ class CodexClient(DirectClient):
         return {"sessionId": get_text(opened, "thread", "id")}
 
     def set_mode(self, mode: str) -> Call:
-        """See `Client`. The next turn carries the mode."""
+        # The next turn carries the mode.
         if (found := codex.find_mode(mode)) is None:
             return Call(RpcError(0, f"expected one of {', '.join(codex.MODES)}"))
         self._mode = found
         return Call({})
 
     def set_title(self, title: str) -> Call:
-        """See `Client`."""
         return self._call("thread/name/set", {"threadId": self.session_id, "name": title})
 
     def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
-        """See `Client`."""
         turn = self._turn = Call()
 
         def on_response(response: Json | RpcError) -> None:
@@ -126,7 +121,6 @@ class CodexClient(DirectClient):
         return turn
 
     def steer(self, text: str) -> Call:
-        """See `Client`."""
         if self._turn.response is not None and not self._turn_id:
             return Call({})
         call = Call()
@@ -140,7 +134,6 @@ class CodexClient(DirectClient):
         return call
 
     def cancel(self) -> None:
-        """See `Client`."""
 
         def send() -> None:
             for thread, turn in self._active_turns.items():

@@ -84,7 +84,6 @@ class ProtocolAgent(CodingAgent):
 
     @property
     def warm(self) -> bool:
-        """See ports.agent.Agent."""
         return self._turn is None and self.is_alive()
 
     @property
@@ -264,7 +263,6 @@ class ProtocolAgent(CodingAgent):
     # Turns
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
-        """See ports.agent.Agent."""
         if control.cancel_requested():
             return self._skip_turn(TurnStatus.CANCELLED)
         if fault := _validate_input(request):
@@ -332,7 +330,6 @@ class ProtocolAgent(CodingAgent):
         request.progressed(progress)
 
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
-        """See ports.agent.Agent."""
         if self._turn is None:
             return super().resume(request, answer, control)
         if answer is not None:
@@ -341,7 +338,6 @@ class ProtocolAgent(CodingAgent):
         return self._drive(self._turn, self.create_monitor(self.started_process, request, control), control)
 
     def identify_only_call(self) -> str | None:
-        """See ports.agent.Agent."""
         turn = self._turn
         return turn.identify_only_call() if turn and self._rules.continues and self.resume_info.resumable else None
 
@@ -428,7 +424,6 @@ class ProtocolAgent(CodingAgent):
     # Shutdown
 
     def close(self, grace: timedelta) -> bool:
-        """See ports.agent.Agent."""
         self._listener.close()
         if self.warm and grace > timedelta(0):
             self._client.close()

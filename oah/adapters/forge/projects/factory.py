@@ -38,7 +38,6 @@ class HttpProjects:
         """For each owner, a repository whose API and installation were found."""
 
     def connect(self, repository: GitUrl, credential: str, app_id: str | None, *, is_known: bool = False) -> Project:
-        """Find the repository's API."""
         owner = (repository.origin, repository.path.rpartition("/")[0], app_id)
         model = self._models.get(owner, repository) if is_known else repository
         token = credential.strip().split(":", 1)[-1]

@@ -184,7 +184,6 @@ class GitLabProject:
         return any(each["name"].casefold() == LABEL for each in self._api.pages("labels", search=LABEL))
 
     def create_label(self) -> None:
-        """Create OAH's label."""
         self._api.send("POST", "labels", name=LABEL, color=f"#{LABEL_COLOR}", description=LABEL_DESCRIPTION)
 
     @checked

@@ -121,11 +121,9 @@ class HubProject(ABC):
         return any(each["name"].casefold() == LABEL for each in self._api.pages("labels"))
 
     def create_label(self) -> None:
-        """Create OAH's label."""
         self._api.send("POST", "labels", name=LABEL, color=LABEL_COLOR, description=LABEL_DESCRIPTION)
 
     def request_review(self, ref: ItemRef, login: str) -> None:
-        """Add a reviewer."""
         self._api.send("POST", f"pulls/{ref.number}/requested_reviewers", reviewers=[login])
 
     @checked
@@ -142,11 +140,9 @@ class HubProject(ABC):
 
     @checked
     def post_comment(self, ref: ItemRef, text: str) -> int:
-        """Add a comment."""
         return int(self._api.send("POST", f"issues/{ref.number}/comments", body=text)["id"])
 
     def edit_comment(self, ref: ItemRef, comment_id: int, text: str) -> None:
-        """Replace a comment's text."""
         self._api.send("PATCH", f"issues/comments/{comment_id}", body=text)
 
     def read_attachment(

@@ -36,7 +36,6 @@ class BlobSnapshots:
     limit: int
 
     def open(self, session: Session) -> ReadableDirectory | None:
-        """Return the working directory as the last run left it, or None if it was not saved."""
         home = session.home
         if home is None or home.unsaved:
             return None
@@ -45,7 +44,6 @@ class BlobSnapshots:
         return ArchivedDirectory(self.blobs, home.work, self.limit) if home.archive and home.work else None
 
     def read_files(self, session: Session, prefixes: tuple[str, ...], *, git_state: bool = False) -> dict[str, bytes]:
-        """Return the saved working directory's files whose paths have one of these prefixes."""
         home = session.home
         if home is None or home.unsaved or home.snapshot is None or not is_snapshot_key(home.snapshot):
             raise Conflict("the last run has left no snapshot", code="snapshot_unavailable")
@@ -91,11 +89,9 @@ class BlobSnapshots:
         return len(expired)
 
     def verify(self, sessions: Iterable[Session], *, check_bases: bool = True) -> list[DamagedBlob]:
-        """Read the sessions' current and kept snapshots and all bases, and return the damaged blobs."""
         return Verification(self.blobs).run(sessions, check_bases=check_bases)
 
     def refers_to(self, session: Session, packs: Collection[str]) -> bool:
-        """Return whether the session's current snapshot needs one of these packs of a base."""
         key = None if session.home is None else session.home.snapshot
         snapshot = SnapshotStore(self.blobs, session.id).find(key)
         return snapshot is not None and not snapshot.packs.isdisjoint(packs)

@@ -29,7 +29,6 @@ class ArchivedDirectory:
     limit: int
 
     def read(self, path: str, into: IO[bytes]) -> None:
-        """Copy a file's content to `into`."""
         with self._open() as tar:
             member = next((each for each in tar if each.name == path), None)
             if member is None:
@@ -41,7 +40,6 @@ class ArchivedDirectory:
             shutil.copyfileobj(source, into)
 
     def entries(self, path: str) -> Sequence[FileEntry]:
-        """List a directory."""
         with self._open() as tar:
             members = {each.name: each for each in tar if path in (each.name, posixpath.dirname(each.name))}
         directory = members.pop(path, None)

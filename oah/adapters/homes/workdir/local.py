@@ -39,7 +39,6 @@ class HostDirectories:
     user: AgentUser = field(default_factory=AgentUser)
 
     def open(self, session: Session, place: PreparedHome | None = None) -> LocalDirectory:
-        """Open the session's directory. With `place`, create it first if it belongs to the session."""
         if session.cwd is not None:
             return LocalDirectory(Path(session.cwd), self.user, self.limit, self.private, self._grant(session))
         if place is None:
@@ -94,7 +93,6 @@ class LocalDirectory:
         return [FileEntry(*row) for row in rows]
 
     def write(self, upload: Upload) -> None:
-        """Create or replace a file atomically."""
         added_mode = 0o111 if upload.executable else 0
         self._call(transfers.write_upload, normalize_path(upload.path), upload.content, added_mode)
 

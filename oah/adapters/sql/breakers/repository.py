@@ -56,7 +56,6 @@ class BreakerRepository(Repository):
     """Implements `BreakerStore`."""
 
     def record_failure(self, failure: Failure) -> bool:
-        """Count an active attempt's failure, and return whether its run should go back to the queue."""
         with self._transaction() as transaction:
             connection = transaction.connection
             timestamp = connection.execute(select(now())).scalar_one()
@@ -75,7 +74,6 @@ class BreakerRepository(Repository):
             return returns_run
 
     def record_success(self, circuits: Sequence[Circuit], started_at: datetime) -> None:
-        """End the breakers that an attempt has disproved. Without one, this only reads."""
         by_id = {each.id: each for each in circuits}
         with self._database.read() as connection:
             found = connection.scalars(select(breakers.c.id).where(breakers.c.id.in_(by_id))).all()
@@ -86,13 +84,11 @@ class BreakerRepository(Repository):
                     _delete(connection, breaker, by=_ACTOR)
 
     def compare_workers(self, streak: Streak) -> Comparison:
-        """Read how other workers have fared with the work that one worker keeps failing."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             return read_comparison(connection, streak)
 
     def close_breaker(self, breaker_id: str, workspace_id: WorkspaceId | None, *, by: str) -> None:
-        """End a breaker for an operator. Raises `NotFound`."""
         require_storable(breaker=breaker_id)
         with self._database.write() as connection:
             breaker = _lock(connection, breaker_id)
@@ -101,13 +97,11 @@ class BreakerRepository(Repository):
             _delete(connection, breaker, by=by)
 
     def is_in_use(self) -> bool:
-        """Return whether any breaker, or any record of a hold, exists."""
         query = select(or_(select(breakers.c.id).exists(), select(breaker_holds.c.session_id).exists()))
         with self._database.read() as connection:
             return bool(connection.scalar(query))
 
     def advance_breakers(self, *, is_enabled: bool) -> None:
-        """Close the breakers whose fault has ended, and choose the due trials. Unless enabled, close all."""
         with self._database.read() as connection:
             timestamp = connection.execute(select(now())).scalar_one()
             steps = [
@@ -124,7 +118,6 @@ class BreakerRepository(Repository):
                     update_breaker(connection, after)
 
     def lift_holds(self, *, limit: int) -> list[SessionId]:
-        """Release the sessions that need a new decision, in the order of their runs' arrival."""
         c = breaker_holds.c
         stays = exists().where(
             breakers.c.id == c.breaker_id, IS_OPEN, breakers.c.trial_session_id.is_distinct_from(c.session_id)
@@ -141,7 +134,6 @@ class BreakerRepository(Repository):
         return due
 
     def hold_sessions(self, *, after: SessionId | None, limit: int) -> tuple[list[SessionId], SessionId | None]:
-        """Apply the open breakers to a page of queued sessions. Return the held ones and the next page's `after`."""
         with self._database.read() as connection:
             found = read_breakers(connection, IS_OPEN)
             if not found:

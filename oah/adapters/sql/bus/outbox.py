@@ -50,6 +50,8 @@ class SqlOutbox:
     """The outbox rows of one owner.
 
     Rows are claimed by state, never by a high-water mark, because transactions commit out of sequence order.
+
+    Implements `Outbox`, which documents the methods.
     """
 
     def __init__(
@@ -120,7 +122,7 @@ class SqlOutbox:
         }
 
     def pending_streams(self) -> list[str]:
-        """Return the streams that have unsent messages, with one index lookup each."""
+        # Each stream costs one index lookup.
         streams = [""]
         with self._database.snapshot() as (connection, _):
             while stream := connection.execute(self._next_stream, {"after": streams[-1]}).scalar():
@@ -128,19 +130,17 @@ class SqlOutbox:
         return streams[1:]
 
     def unconfirmed(self) -> list[tuple[str, str, int]]:
-        """Return the stream, generation and lowest position of messages not yet known to be consumed."""
         keys = (self._c.stream, self._c.generation)
         query = select(*keys, func.min(self._c.position)).where(self._owned, UNCONFIRMED).group_by(*keys)
         with self._database.snapshot() as (connection, _):
             return [(row[0], row[1], row[2]) for row in connection.execute(query)]
 
     def reconcile(self, stream: str, state: StreamState) -> None:
-        """Confirm consumed messages, and return those of another generation to PENDING."""
         with self._database.locked(self._owner) as (connection, now):
             self._reconcile(connection, stream, state, now)
 
     def claim(self, stream: str, state: StreamState | None, lease: timedelta, max_attempts: int) -> ClaimedBatch | None:
-        """Lease the next batch. The attempt is counted now, so that a message that kills its sender reaches the DLQ."""
+        # The attempt is counted now, so that a message that kills its sender reaches the DLQ.
         c = self._c
         with self._database.locked(self._owner) as (connection, now):
             self._expire(connection, now)
@@ -159,7 +159,6 @@ class SqlOutbox:
         return ClaimedBatch(token, rows, [frames[row] for row in rows])
 
     def mark_acked(self, batch: ClaimedBatch, generation: str, position: int) -> int:
-        """Record that the broker accepted a batch."""
         acked = self._update(self._held_by(batch)).values(
             state=OutboxState.ACKED, generation=generation, position=position, **self._sent, **_NO_ERROR
         )
@@ -173,18 +172,15 @@ class SqlOutbox:
         return count
 
     def expire(self) -> None:
-        """Give up on messages whose deadline passed before they were first sent."""
         with self._database.locked(self._owner) as (connection, now):
             self._expire(connection, now)
 
     def postpone(self, batch: ClaimedBatch, error: OahError, delay: timedelta) -> None:
-        """Schedule a batch's retry and return its attempt, because the broker was unavailable."""
         with self._database.locked(self._owner) as (connection, now):
             retry = self._schedule_retry(self._held_by(batch), error, now + delay // MICROSECOND)
             connection.execute(retry.values(attempts=self._c.attempts - 1))
 
     def mark_failed(self, batch: ClaimedBatch, error: OahError, delay: Callable[[int], timedelta | None]) -> None:
-        """Schedule each row's retry after `delay(attempts)`, or move it to the DLQ if that is None."""
         held = self._held_by(batch)
         with self._database.locked(self._owner) as (connection, now):
             for attempts in connection.execute(select(self._c.attempts).where(held).distinct()).scalars().all():

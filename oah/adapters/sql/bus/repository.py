@@ -81,20 +81,17 @@ class BusRepository:
         return self.inbox(AGENTS)
 
     def outbox(self, owner: str) -> SqlOutbox:
-        """Return the outbox of the relay or the built-in runtime."""
         return SqlOutbox(self._bus, owner, self._telemetry)
 
     def inbox(self, owner: str) -> SqlInbox:
-        """Return the inbox of the relay or the built-in runtime."""
         return SqlInbox(self._bus, owner, self.outbox(owner))
 
     def signing_secret(self) -> str:
-        """Return the deployment's signing secret, creating it on first use."""
+        # The secret is created on first use.
         with self._bus.write() as connection:
             return self._bus.load_identity(connection)
 
     def find_key_digest(self, signer_id: str) -> str | None:
-        """Return the digest of the API key that a signer id names."""
         with self._bus.read() as connection:
             digest: str | None = connection.scalar(
                 select(api_keys.c.digest).where(api_keys.c.digest.startswith(signer_id))
@@ -102,7 +99,7 @@ class BusRepository:
         return digest
 
     def register_handler(self, workspace: str, capability: str, address: str, at: int, signer_id: str | None) -> None:
-        """Route a capability to a runtime. An address belongs to the first workspace that registers it."""
+        # An address belongs to the first workspace that registers it.
         c = bus_handlers.c
         values = {"address": address, "registered_at": at, "signer_id": signer_id, "signed_at": at}
         insert = self._bus.upsert(bus_handlers).values(workspace_id=workspace, capability=capability, **values)
@@ -118,27 +115,23 @@ class BusRepository:
             )
 
     def find_handler(self, workspace: str, capability: str) -> str | None:
-        """Return the address of the runtime that registered a capability."""
         query = select(bus_handlers.c.address).filter_by(workspace_id=workspace, capability=capability)
         with self._bus.read() as connection:
             address: str | None = connection.scalar(query)
         return address
 
     def find_runtime_signer(self, address: str) -> str | None:
-        """Return the id of the key that signed a runtime's latest registration, if it is known."""
         query = select(bus_handlers).filter_by(address=address).order_by(bus_handlers.c.registered_at.desc())
         with self._bus.read() as connection:
             latest = connection.execute(query.limit(1)).first()
         return latest.signer_id if latest and latest.signed_at == latest.registered_at else None
 
     def has_routes(self, workspace: str, capability: str) -> bool:
-        """Return whether the bus has opened a session with this agent."""
         query = select(bus_routes.c.route).filter_by(workspace_id=workspace, capability=capability)
         with self._bus.read() as connection:
             return connection.execute(query.limit(1)).first() is not None
 
     def close_idle_routes(self, idle: timedelta) -> int:
-        """Close a batch of route sessions that have no runs, holds or recent activity. Return their number."""
         s, cutoff = sessions.c, now_plus_us(-(idle // MICROSECOND))
         in_use = exists().where(runs.c.session_id == s.id, runs.c.ended_at.is_(None) | (runs.c.ended_at > cutoff))
         is_idle = (s.state == SessionState.OPEN, s.held == 0, s.unsettled == 0, s.created_at <= cutoff, ~in_use)
@@ -154,12 +147,10 @@ class BusRepository:
         return len(found)
 
     def find_sessions(self, routes: Collection[RouteKey]) -> dict[RouteKey, SessionId]:
-        """Return the open sessions of these routes."""
         with self._bus.snapshot() as (connection, _):
             return self._find_sessions(connection, routes)
 
     def create_sessions(self, proposed: Mapping[RouteKey, Session]) -> dict[RouteKey, SessionId]:
-        """Create a session for each route that still has no open one."""
         insert = self._bus.upsert(bus_routes)
         assign = insert.on_conflict_do_update(
             index_elements=list(bus_routes.primary_key), set_={"session_id": insert.excluded.session_id}
@@ -185,7 +176,7 @@ class BusRepository:
     def start_runs(
         self, requests: Sequence[tuple[InboxMessage, NewRun]], limits: SubmitLimits
     ) -> tuple[list[AcceptedRun], list[tuple[InboxMessage, OahError]]]:
-        """Submit runs and consume their requests in one transaction, so that a request never gets a second run."""
+        # One transaction ensures that a request never gets a second run.
         inbox = self._runtime_inbox
         accepted: dict[int, AcceptedRun] = {}
         refused: list[tuple[InboxMessage, OahError]] = []
@@ -215,7 +206,7 @@ class BusRepository:
         return list(accepted.values()), refused
 
     def ended_runs(self) -> list[EndedRun]:
-        """Return a batch of unanswered requests whose runs have ended. The cost grows with open requests only."""
+        # The cost grows with open requests only.
         c, run = bus_tables.inbox.c, runs.c
         status = select(run.status).where(run.id == c.target).scalar_subquery()
         ended = select(c.seq, c.workspace_id, c.frame, c.target).where(
@@ -238,15 +229,13 @@ class BusRepository:
         return [result for result in results if result.status not in _LIVE_STATUSES]  # It may have been requeued.
 
     def status(self, workspace: str | None, *, history: bool = True) -> BusStatus:
-        """Count unfinished messages and, with `history`, recently finished ones."""
         return BusOperations(self._bus, workspace=workspace).status(history=history)
 
     def trace(self, request_id: str, workspace: str | None) -> list[TraceStep]:
-        """Return the rows of a request or trace id, oldest first."""
         return BusOperations(self._bus, workspace=workspace).trace(request_id)
 
     def redrive(self, request_id: str | None, workspace: str | None, *, by: str) -> int:
-        """Return DLQ messages to PENDING and mark their dead letters as redriven."""
+        # The messages' dead letters are marked as redriven too.
         with self._bus.write() as connection:
             rows = BusOperations(self._bus, workspace=workspace).redrive_in(connection, request_id)
             if rows:

@@ -86,31 +86,24 @@ class PortableStatements(ABC):
         """See `Statements`."""
 
     def execute(self, statement: Statement, /, **values: Any) -> Rows:
-        """See `Statements`."""
         return self.execute_many(statement, [values])
 
     def lock(self, sessions: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """Lock sessions in ID order and return their rows."""
         return {row.id: row for row in self.execute(LOCK_SESSIONS, sessions=sessions)()}
 
     def read_session(self, session: str) -> Sequence[Any] | None:
-        """Return a session's row without locking it."""
         return next(iter(self.execute(_READ_SESSION, session=session)()), None)
 
     def set_holds(self, session: str, holds: Mapping[str, int | None]) -> None:
-        """Replace the holds of a locked session."""
         self.execute(UPDATE_SESSION, session=session, holds=holds, held=1 if holds else 0)
 
     def read_run(self, run: str) -> Sequence[Any] | None:
-        """Return a run's values in `RUN_COLUMNS` order, followed by its heartbeat."""
         return next(iter(self.execute(_READ_RUN, run=run)()), None)
 
     def read_runs(self, runs: Sequence[str]) -> dict[str, Sequence[Any]]:
-        """Return run rows by ID."""
         return {row.id: row for row in self.execute(_READ_RUNS, runs=runs)()}
 
     def active_run(self, session: str) -> ActiveRow | None:
-        """Return the session's active run, if any."""
         for row in self.execute(_READ_ACTIVE_RUN, session=session)():
             return ActiveRow(
                 run_id=row.id,
@@ -124,11 +117,9 @@ class PortableStatements(ABC):
         return None
 
     def stop_run(self, run: str, by: str, reason: str, *, void: bool) -> None:
-        """Request a stop of an active run whose session is locked."""
         self.execute(_STOP_RUN, run=run, by=by, reason=reason, void=void)
 
     def append_event(self, session: str, number: int, run: str, attempt: int, kind: str, data: Values) -> None:
-        """Append an event with a preassigned number to a locked session."""
         self.execute(COUNT_EVENTS, sessions=[session], count=1)
         self.execute(
             _INSERT_EVENT, session_id=session, number=number, run_id=run, attempt=attempt, type=kind, data=data
@@ -139,7 +130,6 @@ class PortableStatements(ABC):
         self.execute(_INSERT_COMMAND, **command._asdict())
 
     def find_steer_targets(self, requests: Sequence[str]) -> dict[str, str]:
-        """Return the target run of each request that became a steer command."""
         return dict(self.execute(_READ_STEER_TARGETS, requests=requests)())
 
     def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None:

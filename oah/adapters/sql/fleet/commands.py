@@ -37,12 +37,11 @@ def insert_worker_command(
 
 
 class CommandRepository(Repository):
-    """Repository for worker commands."""
+    """Repository for worker commands. Implements `CommandStore`, which documents the methods."""
 
     def send_worker_command(
         self, worker_id: WorkerId, kind: CommandKind, *, by: str, data: Mapping[str, Any] | None = None
     ) -> None:
-        """Queue a command for a worker and record it in the audit log."""
         require_storable(worker_id=worker_id, by=by)
         with self._database.write() as connection:
             insert_worker_command(connection, worker_id, kind, by=by, data=data)
@@ -57,7 +56,6 @@ class CommandRepository(Repository):
         by: str,
         data: Mapping[str, Any],
     ) -> int:
-        """Queue a command for one attempt of a run and return the command's ID."""
         require_storable(worker_id=worker_id, by=by)
         encode_json("data", data)
         values = {"worker_id": worker_id, "kind": kind.value, "given_by": by, "run_id": run_id, "attempt": attempt}
@@ -66,10 +64,7 @@ class CommandRepository(Repository):
             return int(connection.execute(statement.returning(worker_commands.c.id)).scalar_one())
 
     def send_session_command(self, session_id: SessionId, kind: CommandKind, *, by: str) -> WorkerId | None:
-        """Queue a command for the session's owner and return that worker, or None if there is no owner.
-
-        No lock is needed: the command is irrelevant if the owner gives up the session meanwhile.
-        """
+        # No lock is needed: the command is irrelevant if the owner gives up the session meanwhile.
         require_storable(session_id=session_id, by=by)
         with self._database.write() as connection:
             owner = connection.execute(
@@ -82,10 +77,7 @@ class CommandRepository(Repository):
             return WorkerId(owner)
 
     def take_commands(self, worker_id: WorkerId) -> list[WorkerCommand]:
-        """Mark the worker's pending commands as taken and return them, oldest first.
-
-        There are usually none, so a read precedes the write transaction.
-        """
+        # There are usually no commands, so a read precedes the write transaction.
         waiting = select(worker_commands.c.id).where(
             worker_commands.c.worker_id == worker_id, worker_commands.c.taken_at.is_(None)
         )
@@ -114,7 +106,6 @@ class CommandRepository(Repository):
             return owed_hooks.take(connection, ids)
 
     def complete_command(self, command_id: int, delivery: InputDelivery) -> int:
-        """Record a steer command's result and return the event number, or 0 if it was already recorded."""
         with self._database.read() as connection:
             row = connection.execute(_select_run_commands().where(worker_commands.c.id == command_id)).first()
         if row is None:
@@ -136,7 +127,6 @@ class CommandRepository(Repository):
             )
 
     def get_command_status(self, request_id: RunId) -> RunCommandStatus | None:
-        """Return the status of the command created for a request, if there is one."""
         c = worker_commands.c
         statement = select(c.id, c.run_id, c.taken_at, c.answer).where(c.request_id == request_id)
         with self._database.read() as connection:
@@ -147,7 +137,6 @@ class CommandRepository(Repository):
         return RunCommandStatus(row.id, RunId(row.run_id), row.taken_at is not None, answer)
 
     def withdraw_command(self, command_id: int) -> bool:
-        """Mark a command as missed if no worker has taken it, and return whether it was withdrawn."""
         statement = (
             update(worker_commands)
             .where(worker_commands.c.id == command_id, worker_commands.c.taken_at.is_(None))

@@ -24,10 +24,10 @@ IN_EFFECT = or_(table.c.until.is_(None), table.c.until > now())
 
 
 class CordonRepository(Repository):
-    """Repository for persistent worker cordons."""
+    """Repository for persistent worker cordons. Implements `CordonStore`, which documents the methods."""
 
     def cordon_workers(self, workers: Sequence[WorkerReport], *, duration: timedelta | None, by: str) -> None:
-        """Cordon the workers, writing rows in primary key order, and delete expired cordons."""
+        # Rows are written in primary key order. Expired cordons are deleted too.
         require_storable(by=by)
         us = None if duration is None else duration // MICROSECOND
         command_data = (
@@ -52,10 +52,7 @@ class CordonRepository(Repository):
                 insert_worker_command(transaction.connection, each.id, CommandKind.CORDON, by=by, data=command_data)
 
     def uncordon_workers(self, workers: Sequence[WorkerReport], gone: Sequence[Cordon] = (), *, by: str) -> None:
-        """Delete cordons and queue uncordon commands.
-
-        Both commit together, so a worker that rereads its cordon on receiving the command finds none.
-        """
+        # The deletion and the commands commit together, so a worker that gets the command finds no cordon.
         require_storable(by=by)
         worker_keys = {(each.host, each.name) for each in workers} | {(each.host, each.name) for each in gone}
         with self._database.write() as connection:
@@ -68,14 +65,12 @@ class CordonRepository(Repository):
             )
 
     def get_cordon(self, host: str, name: str) -> Cordon | None:
-        """Return the worker's unexpired cordon, if any."""
         with self._database.read() as connection:
             statement = _select_active_cordons().where(and_(table.c.host == host, table.c.name == name))
             row = connection.execute(statement).first()
         return None if row is None else _cordon_from_row(row)
 
     def list_cordons(self, pool: str | None = None) -> list[Cordon]:
-        """List all unexpired cordons, optionally for one pool."""
         statement = _select_active_cordons().order_by(table.c.name, table.c.host)
         if pool is not None:
             statement = statement.where(table.c.pool == pool)

@@ -32,12 +32,12 @@ _MAX_ERROR_CHARS = 2_000
 
 
 class RolloutRepository(Repository):
-    """Stores the rolling restarts of worker pools."""
+    """Stores the rolling restarts of worker pools. Implements `RolloutStore`, which documents the methods."""
 
     def create_rollout(
         self, rollout_id: str, pool: str, members: Sequence[Member], rules: RolloutRules, *, by: str, reason: str | None
     ) -> Rollout:
-        """Create a rollout, or raise `Conflict` if the pool has one in progress. A unique index enforces this."""
+        # A unique index allows one open rollout for each pool.
         require_storable(pool=pool, by=by)
         row = {
             "id": rollout_id,
@@ -63,12 +63,10 @@ class RolloutRepository(Repository):
             return _get_rollout(connection, rollout_id)
 
     def get_rollout(self, rollout_id: str) -> Rollout:
-        """Return a rollout, or raise `NotFound`."""
         with self._database.read() as connection:
             return _get_rollout(connection, rollout_id)
 
     def list_rollouts(self, *, pool: str | None = None, cursor: str | None = None, limit: int = 100) -> Page[Rollout]:
-        """List rollouts, newest first."""
         statement = select(table)
         if pool is not None:
             statement = statement.where(table.c.pool == pool)
@@ -84,13 +82,11 @@ class RolloutRepository(Repository):
             )
 
     def list_open_rollouts(self) -> list[Rollout]:
-        """List the rollouts in progress, oldest first."""
         statement = select(table).where(table.c.ended_at.is_(None)).order_by(table.c.created_at, table.c.id)
         with self._database.read() as connection:
             return decode_readable(_rollout_from_row, connection.execute(statement))
 
     def save_rollout(self, rollout: Rollout, orders: Sequence[NewWorkerCommand], *, by: str) -> bool:
-        """Save a rollout and queue its commands, or return False if it has changed or ended since it was read."""
         changed = {
             "state": rollout.state.value,
             "members": _serialize_members(rollout.members),

@@ -89,10 +89,9 @@ DeadLetterAction = Callable[[Transaction, DeadLetter], AcceptedRun | None]
 
 
 class DeadLetterRepository(Repository):
-    """Repository for dead letters."""
+    """Repository for dead letters. Implements `DeadLetterStore`, which documents the methods."""
 
     def add_dead_letter(self, letter: NewDeadLetter) -> bool:
-        """Store a dead letter and return whether it is new. A new one adds an event to its session, if that exists."""
         require_storable(id=letter.id, workspace=letter.workspace_id, subject=letter.subject, session=letter.session_id)
         payload = json.loads(encode_json("payload", letter.payload))
         row: dict[str, Any] = {
@@ -117,7 +116,6 @@ class DeadLetterRepository(Repository):
         return new
 
     def list_dead_letters(self, where: DeadLetterFilter) -> Page[DeadLetter]:
-        """List matching dead letters, most recent failure first."""
         statement = _apply_filter(select(*SUMMARY_COLUMNS), where)
         with self._database.read() as connection:
             return fetch_page(
@@ -132,24 +130,21 @@ class DeadLetterRepository(Repository):
             )
 
     def get_dead_letter(self, letter_id: str, workspace_id: WorkspaceId | None) -> DeadLetter:
-        """Return a dead letter with its payload, or raise `NotFound`."""
         with self._database.read() as connection:
             return _get_dead_letter(connection, letter_id, workspace_id)
 
     def redrive_chunk(
         self, ids: Sequence[str], workspace_id: WorkspaceId | None, *, by: str, fence: JobFence | None = None
     ) -> list[DeadLetterResult]:
-        """Requeue the subjects of the dead letters and mark them redriven, in one transaction."""
         return self._process_chunk(ids, workspace_id, _make_redrive_action, "redriven", by=by, fence=fence)
 
     def purge_chunk(
         self, ids: Sequence[str], workspace_id: WorkspaceId | None, *, by: str, fence: JobFence | None = None
     ) -> list[DeadLetterResult]:
-        """Delete dead letters in any state, leaving their subjects unchanged."""
+        # The subjects of the dead letters stay unchanged.
         return self._process_chunk(ids, workspace_id, _make_purge_action, "purged", by=by, fence=fence)
 
     def dismiss_run(self, run_id: RunId, workspace_id: WorkspaceId | None, *, by: str) -> Run:
-        """End a run's quarantine and purge its dead letter. Raises `NotFound` or `Conflict` (`not_quarantined`)."""
         with self._database.lookup() as sql:
             session_id = require_run(sql, run_id, workspace_id).session_id
         with self._transaction([session_id]) as transaction:
@@ -194,7 +189,7 @@ class DeadLetterRepository(Repository):
         return done
 
     def evict_dead_letters(self, *, keep: int, since: timedelta | None, limit: int = 500) -> list[EvictedDeadLetter]:
-        """Delete the oldest dead letters beyond `keep`, in one transaction per workspace and kind."""
+        # Each workspace and kind has its own transaction.
         with self._database.read() as connection:
             groups = select(dead_letters.c.workspace_id, dead_letters.c.kind).where(IS_DEAD).distinct()
             if since is not None:
@@ -244,7 +239,6 @@ class DeadLetterRepository(Repository):
         return done
 
     def count_dead_letters(self) -> Mapping[DeadLetterKind, int]:
-        """Count the dead letters that have not been redriven, by kind."""
         counted = select(dead_letters.c.kind, func.count()).where(IS_DEAD).group_by(dead_letters.c.kind)
         with self._database.read() as connection:
             found = {row[0]: int(row[1]) for row in connection.execute(counted)}

@@ -74,7 +74,7 @@ def record_job_progress(
 
 
 class JobRepository(Repository):
-    """Repository for maintenance jobs."""
+    """Repository for maintenance jobs. Implements `JobStore`, which documents the methods."""
 
     def create_job(
         self,
@@ -95,7 +95,6 @@ class JobRepository(Repository):
             return _get_job(connection, job_id, None)
 
     def get_job(self, job_id: str, workspace_id: WorkspaceId | None) -> Job:
-        """Return a job, or raise `NotFound` if it is missing or in another workspace."""
         with self._database.read() as connection:
             return _get_job(connection, job_id, workspace_id)
 
@@ -136,7 +135,6 @@ class JobRepository(Repository):
             return [JobItem(*row) for row in connection.execute(statement)]
 
     def claim_job(self, job_id: str, holder: str, *, stale_for: timedelta) -> Job | None:
-        """Claim an unfinished job that has no holder or a stale one; otherwise return None."""
         stale = age_us(table.c.seen_at) > stale_for // MICROSECOND
         is_new_attempt = or_(table.c.state == JobState.QUEUED.value, table.c.holder.is_not(None))
         statement = (
@@ -157,7 +155,7 @@ class JobRepository(Repository):
             return _get_job(connection, job_id, None)
 
     def release_job(self, fence: JobFence) -> None:
-        """Release a job. `seen_at` is refreshed, so the leader re-enqueues it only after a delay."""
+        # `seen_at` is refreshed, so the leader re-enqueues the job only after a delay.
         with self._database.write() as connection:
             connection.execute(_build_fenced_update(fence).values(holder=None, seen_at=now()))
 
@@ -175,7 +173,6 @@ class JobRepository(Repository):
             )
 
     def cancel_job(self, job_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Job:
-        """Cancel an unheld job, or ask its holder to stop. Raises `NotFound` if the job does not exist."""
         require_storable(by=by)
         with self._database.write() as connection:
             if (job := _get_job(connection, job_id, workspace_id)).state.is_terminal or job.cancel_requested_at:
@@ -198,10 +195,7 @@ class JobRepository(Repository):
             return ended
 
     def job_stats(self, *, since: datetime | None) -> JobStats:
-        """Count unfinished jobs and those finished after `since`.
-
-        The interval ends `MAX_COMMIT_LAG` before now, to allow for commits in flight.
-        """
+        # The interval ends `MAX_COMMIT_LAG` before now, to allow for commits in flight.
         open_query = select(table.c.state, func.count()).where(table.c.state.in_(OPEN)).group_by(table.c.state)
         ended: dict[tuple[str, JobState], int] = {}
         with self._database.read() as connection:
@@ -222,7 +216,6 @@ class JobRepository(Repository):
         return JobStats(queued=queued, running=running, ended=ended, until=until)
 
     def list_stale_jobs(self, *, stale_for: timedelta, limit: int) -> list[str]:
-        """Return unfinished jobs with no activity for `stale_for`, oldest first."""
         last = func.coalesce(table.c.seen_at, table.c.created_at)
         statement = (
             select(table.c.id)

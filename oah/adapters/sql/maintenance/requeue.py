@@ -215,7 +215,7 @@ ENDED = ("completed", "failed", "cancelled", "timed_out")
 
 
 class RequeueRepository(Repository):
-    """Repository for manual requeues."""
+    """Repository for manual requeues. Implements `RequeueStore`, which documents the methods."""
 
     def requeue(
         self,
@@ -226,12 +226,6 @@ class RequeueRepository(Repository):
         reason: str | None = None,
         continues: bool = False,
     ) -> AcceptedRun:
-        """Requeue a finished run.
-
-        Raises:
-            NotFound: If the run does not exist.
-            Conflict: If the run has not finished or its session is not open.
-        """
         require_storable(by=by, reason=reason)
         with self._database.read() as connection:
             found = _load_runs(connection, [run_id], workspace_id).get(run_id)
@@ -252,7 +246,6 @@ class RequeueRepository(Repository):
         reason: str | None = None,
         dry_run: bool = False,
     ) -> list[RequeueResult]:
-        """Requeue runs in one transaction and return an outcome for each."""
         require_storable(by=by, reason=reason)
         unique_ids = list(dict.fromkeys(run_ids))
         with self._database.read() as connection:
@@ -282,7 +275,6 @@ class RequeueRepository(Repository):
             )
 
     def stage_requeue_by_filter(self, fence: JobFence, where: RunSelection, *, last: str, limit: int = 5_000) -> None:
-        """Add the next page of matching runs to the job's items, paginating by session and position."""
         with self._database.write() as connection:
             job = connection.execute(select(jobs).where(jobs.c.id == fence.job_id)).one()
             statement = _apply_filter(connection, select(runs.c.id, runs.c.session_id, runs.c.position), where).where(
@@ -300,7 +292,6 @@ class RequeueRepository(Repository):
     def stage_requeue_by_ids(
         self, fence: JobFence, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, last: str
     ) -> None:
-        """Add the given runs to the job's items in one transaction."""
         unique_ids = dict.fromkeys(run_ids)
         with self._database.write() as connection:
             statement = select(runs.c.id).where(runs.c.id.in_(list(unique_ids)))
@@ -314,7 +305,6 @@ class RequeueRepository(Repository):
     def requeue_items(
         self, fence: JobFence, workspace_id: WorkspaceId | None, *, by: str, reason: str | None, limit: int = 100
     ) -> list[AcceptedRun] | None:
-        """Requeue the job's next chunk of items, or return None if none are left."""
         waiting = (
             select(job_items.c.number, job_items.c.subject)
             .where(job_items.c.job_id == fence.job_id, job_items.c.number > _select_processed_count(fence))
@@ -345,7 +335,6 @@ class RequeueRepository(Repository):
         return accepted
 
     def count_job_outcomes(self, job_id: str) -> Mapping[str, int]:
-        """Count a job's items by outcome."""
         statement = select(job_items.c.outcome, func.count()).where(job_items.c.job_id == job_id)
         with self._database.read() as connection:
             return {row[0]: int(row[1]) for row in connection.execute(statement.group_by(job_items.c.outcome))}

@@ -66,7 +66,7 @@ class SessionStorageRepository(Repository):
     """Implements `SessionStorageStore`."""
 
     def read_deployment(self) -> Deployment:
-        """Identify the database by the time at which the first migration created the default workspace."""
+        # The identity is the time at which the first migration created the default workspace.
         name = func.current_database() if self._database.dialect == "postgresql" else literal("SQLite")
         restores = select(func.max(audit.c.at)).where(
             audit.c.subject == _RESTORE_SUBJECT, audit.c.action == _RESTORE_ACTION
@@ -77,25 +77,22 @@ class SessionStorageRepository(Repository):
         return Deployment(database=database, created_at=created_at, restored_at=restored_at)
 
     def record_restore(self) -> None:
-        """Record the restore in the audit log."""
         with self._database.write() as connection:
             write_audit_entries(connection, [build_audit_entry("system", _RESTORE_ACTION, _RESTORE_SUBJECT)])
 
     def read_newest_sessions(self, limit: int) -> Iterator[Session]:
-        """Yield the sessions with the highest IDs, which sort by time."""
+        # Session IDs sort by creation time.
         with self._database.read() as connection:
             ids = connection.scalars(select(sessions.c.id).order_by(sessions.c.id.desc()).limit(limit)).all()
         return self.read_sessions(ids)
 
     def read_sessions(self, session_ids: Sequence[str]) -> Iterator[Session]:
-        """Yield those of the sessions that exist."""
         for start in range(0, len(session_ids), _PAGE_ROWS):
             with self._database.read() as connection:
                 page = _read_sessions(connection, session_ids[start : start + _PAGE_ROWS])
             yield from page
 
     def read_usable_sessions(self, closed_within: timedelta | None) -> Iterator[Session]:
-        """Yield the sessions with a home that are open, or were closed within that time. None sets no limit."""
         query = select(sessions.c.id).where(sessions.c.home.is_not(None)).order_by(sessions.c.id).limit(_PAGE_ROWS)
         if closed_within is not None:
             query = query.where(or_(_IS_OPEN, sessions.c.closed_at > now_plus_us(-(closed_within // MICROSECOND))))
@@ -106,7 +103,6 @@ class SessionStorageRepository(Repository):
             yield from self.read_sessions(ids)
 
     def find_without_files(self, session_ids: Sequence[str], age: timedelta) -> Iterator[str]:
-        """Yield the sessions that do not exist, or were closed more than `age` ago and have never recorded a save."""
         is_recent = or_(sessions.c.closed_at.is_(None), sessions.c.closed_at > now_plus_us(-(age // MICROSECOND)))
         query = select(sessions.c.id, sessions.c.home, or_(_IS_OPEN, _IS_BUSY, is_recent))
         for start in range(0, len(session_ids), _PAGE_ROWS):
@@ -116,11 +112,9 @@ class SessionStorageRepository(Repository):
             yield from set(page).difference(name for name, home, is_live in rows if is_live or _names_files(home))
 
     def find_unknown_sessions(self, session_ids: Sequence[str]) -> Iterator[str]:
-        """Yield the sessions that do not exist."""
         return self._find_unknown(sessions, session_ids)
 
     def find_unknown_runs(self, run_ids: Sequence[str]) -> Iterator[str]:
-        """Yield the runs that do not exist."""
         return self._find_unknown(runs, run_ids)
 
     def _find_unknown(self, table: Table, ids: Sequence[str]) -> Iterator[str]:
@@ -133,7 +127,6 @@ class SessionStorageRepository(Repository):
     def find_idle(
         self, age: timedelta, workspace_id: WorkspaceId | None, *, with_kept: bool = True
     ) -> Iterator[IdleSession]:
-        """Yield the open sessions that are older than `age`, and had no run or reopening during that time."""
         with self._database.read() as connection:
             cutoff = connection.execute(select(now_plus_us(-(age // MICROSECOND)))).scalar_one()
             conditions = [_IS_OPEN, sessions.c.created_at < cutoff]
@@ -152,7 +145,6 @@ class SessionStorageRepository(Repository):
             yield from (each for each in page if each.activity.last_at < cutoff)
 
     def remember(self, idle: IdleSession, verdict: Verdict) -> None:
-        """Record a verdict, which `find_idle` returns until the session changes."""
         values = {"version": idle.version, "work": verdict.work, **asdict(idle.activity)}
         with self._database.write() as connection:
             insert = postgresql.insert if connection.dialect.name == "postgresql" else sqlite.insert
@@ -160,7 +152,6 @@ class SessionStorageRepository(Repository):
             connection.execute(statement.on_conflict_do_update(index_elements=["session_id"], set_=values))
 
     def close_unchanged(self, idle: IdleSession) -> bool:
-        """Close a session under its lock, unless it has changed since it was found."""
         session_id = idle.session.id
         with self._transaction([session_id]) as transaction:
             if _describe_all(transaction.connection, [session_id]) != [idle]:

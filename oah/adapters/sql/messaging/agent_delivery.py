@@ -62,10 +62,12 @@ _NO_DELAY = timedelta(0)
 
 
 class AgentMessageRepository(Repository):
-    """Repository for the delivery state of agent messages."""
+    """Repository for the delivery state of agent messages.
+
+    Implements `AgentMessageStore`, which documents the methods.
+    """
 
     def get_agent_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> AgentMessage:
-        """Return a message with its payload, or raise `NotFound`."""
         with self._database.read() as connection:
             row = connection.execute(select(agent_messages).where(message_columns.message_id == message_id)).first()
             if row is None or (workspace_id is not None and row.workspace_id != workspace_id):
@@ -73,7 +75,6 @@ class AgentMessageRepository(Repository):
             return agent_message_from_row(row, _load_contents(connection, [message_id]).get(message_id))
 
     def list_agent_messages(self, where: MessageFilter) -> Page[AgentMessage]:
-        """List matching messages, newest first."""
         statement = select(agent_messages, message_columns.message_id.label("id"))
         for column, value in (
             (message_columns.workspace_id, where.workspace_id),
@@ -95,18 +96,14 @@ class AgentMessageRepository(Repository):
             )
 
     def get_message_cursors(self, session_id: SessionId) -> Cursors:
-        """Return the session's received, acknowledged and last sequence numbers."""
         with self._database.read() as connection:
             return _read_cursors(connection, session_id)
 
     # --- Called by the attempt that owns the session ---
 
     def take_messages(self, fence: RunFence, *, limit: int, most_attempts: int) -> TakenMessages:
-        """Claim pending messages by priority and then by age, dead-lettering those with no attempts left.
-
-        An initial unlocked read finds the senders of exhausted messages, whose sessions must be locked to receive the
-        failure event.
-        """
+        # An unlocked read first finds the senders of exhausted messages. Their sessions must be locked to receive the
+        # failure event.
         with self._database.read() as connection:
             seen = connection.execute(
                 select(message_columns.sender, message_columns.attempts).where(
@@ -146,10 +143,7 @@ class AgentMessageRepository(Repository):
             )
 
     def dead_letter_pending_messages(self, fence: RunFence, *, code: str, after_turns: bool = False) -> int:
-        """Dead-letter the session's pending messages and return its last event number, or 0.
-
-        The senders' sessions are locked too, so that they receive failure events.
-        """
+        # The senders' sessions are locked too, so that they receive failure events.
         with self._database.read() as connection:
             senders = find_sender_sessions(connection, [fence.session_id])
         with self._transaction({fence.session_id, *senders}) as transaction:
@@ -165,13 +159,11 @@ class AgentMessageRepository(Repository):
             return event_numbers.get(fence.session_id, 0)
 
     def end_wake(self, fence: RunFence) -> None:
-        """Clear the session's wake run if the fence still matches."""
         with self._transaction([fence.session_id]) as transaction:
             if _read_fenced_run_kind(transaction, fence) is not None:
                 _clear_wake(transaction, fence)
 
     def record_injections(self, fence: RunFence, done: Sequence[InjectionReport]) -> RecordedInjections:
-        """Record delivery results, ignoring any whose delivery ID is out of date."""
         senders: set[SessionId] = set()
         if any(each.refused is not None for each in done):
             with self._database.read() as connection:
@@ -184,7 +176,6 @@ class AgentMessageRepository(Repository):
     # --- Called by agents and operators ---
 
     def ack_messages(self, session_id: SessionId, *, up_to: int, by: str) -> tuple[Cursors, int]:
-        """Acknowledge messages in order through `up_to`, stopping at the first undelivered one."""
         with self._transaction([session_id]) as transaction:
             event_numbers = EventNumbers()
             rows = transaction.connection.execute(
@@ -203,7 +194,7 @@ class AgentMessageRepository(Repository):
             return _read_cursors(transaction.connection, session_id), event_numbers.get(session_id, 0)
 
     def wake_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str) -> WakeResult:
-        """Wake a session manually, overriding lazy mode, held messages, the wake interval and the failure limit."""
+        # A manual wake also overrides held messages and the wake interval.
         with self._transaction([session_id]) as transaction:
             _require_session(transaction, session_id, workspace_id)
             session = reload_session(transaction, session_id)

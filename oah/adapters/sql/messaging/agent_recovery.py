@@ -76,10 +76,13 @@ class _SweepTotals:
 
 
 class MessageRecoveryRepository(Repository):
-    """Recovery operations for agent messages, called by the leader."""
+    """Recovery operations for agent messages, called by the leader.
+
+    Implements `MessageRecoveryStore`, which documents the methods.
+    """
 
     def sweep_messages(self, rules: Rules, *, limit: int = 500) -> AgentMessageSweepResult:
-        """Expire and recover messages, in one transaction per affected session."""
+        # Each affected session has its own transaction.
         with self._database.read() as connection:
             found = _find_sessions_to_sweep(connection, limit)
         totals = _SweepTotals()
@@ -100,10 +103,7 @@ class MessageRecoveryRepository(Repository):
         )
 
     def flag_overdue_messages(self, *, longer_than: timedelta, limit: int = 100) -> list[OverdueMessages]:
-        """Return sessions with overdue messages, writing one event per newly overdue message.
-
-        Only open, unheld sessions with no active run count, and their agent must be alive or allowed to wake.
-        """
+        # Only open, unheld sessions with no active run count, and their agent must be alive or allowed to wake.
         cutoff = now_plus_us(-(longer_than // MICROSECOND))
         statement = select_overdue_sessions(longer_than, stopped=False).limit(limit)
         with self._database.read() as connection:

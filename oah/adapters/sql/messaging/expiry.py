@@ -63,10 +63,9 @@ class _SweepTotals:
 
 
 class MessageExpiryRepository(Repository):
-    """Repository for the mailbox expiry sweep."""
+    """Repository for the mailbox expiry sweep. Implements `MessageExpiryStore`, which documents the methods."""
 
     def sweep_mailboxes(self, *, limit: int = 500) -> MailboxSweepResult:
-        """Process one bounded batch of each kind of due or expired row."""
         totals = _SweepTotals()
         self._activate_delayed(totals, limit)
         self._expire_messages(totals, limit)
@@ -85,7 +84,6 @@ class MessageExpiryRepository(Repository):
         )
 
     def find_mailboxes_with_expired_leases(self, mailboxes: Collection[MailboxId]) -> set[MailboxId]:
-        """Return the given mailboxes that have expired leases."""
         if not mailboxes:
             return set()
         with self._database.read() as connection:

@@ -95,13 +95,9 @@ MAX_CREATE_ATTEMPTS = 5
 
 
 class MailboxRepository(Repository):
-    """Repository for mailboxes."""
+    """Repository for mailboxes. Implements `MailboxStore`, which documents the methods."""
 
     def create_mailbox(self, new: NewMailbox, *, limit: int | None = None) -> CreateMailboxResult:
-        """Create a mailbox or return the existing one.
-
-        Among concurrent callers, only the one that inserts it gets `new=True`.
-        """
         require_storable(address=new.address, description=new.description)
         with self._transaction() as transaction:
             connection = transaction.connection
@@ -127,7 +123,6 @@ class MailboxRepository(Repository):
         raise Broken(f"cannot create mailbox {new.address}: too many concurrent creates and deletes")
 
     def get_mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
-        """Return a mailbox by address, or raise `NotFound` if it is missing or expired."""
         if "\0" in address:
             raise mailbox_not_found_error(address)
         with self._database.read() as connection:
@@ -143,7 +138,7 @@ class MailboxRepository(Repository):
     def list_mailboxes(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100, public: bool = True
     ) -> Page[Mailbox]:
-        """List unexpired mailboxes by workspace and address. The cursor is the last item's `workspace/address`."""
+        # The cursor is the last item's `workspace/address`.
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
         limit = min(limit, MAX_PAGE_SIZE)
@@ -169,7 +164,7 @@ class MailboxRepository(Repository):
         return Page(tuple(items), f"{items[-1].workspace_id}/{items[-1].address}" if more else None)
 
     def delete_mailbox(self, workspace_id: WorkspaceId, address: str) -> bool:
-        """Delete a mailbox, freeing its address immediately. The sweep removes its rows later."""
+        # The address is free at once. The sweep removes the rows later.
         if "\0" in address:
             return False
         with self._transaction() as transaction:
@@ -188,7 +183,6 @@ class MailboxRepository(Repository):
         return True
 
     def get_changed_heads(self, known: Mapping[MailboxId, MailboxHead | None]) -> Mapping[MailboxId, MailboxHead]:
-        """Return the heads that differ from `known`, in one query."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             return find_changed_heads(connection, known)

@@ -59,7 +59,7 @@ ZERO_ATTEMPTS: ColumnElement[int] = literal_column("0", Integer()).label("attemp
 
 
 class QueueGroupRepository(Repository):
-    """Repository for queue group cursors and leases."""
+    """Repository for queue group cursors and leases. Implements `QueueGroupStore`, which documents the methods."""
 
     def lease_messages(
         self,
@@ -73,7 +73,7 @@ class QueueGroupRepository(Repository):
         priorities: Sequence[Priority] = tuple(Priority),
         max_bytes: int = MAX_READ_BYTES,
     ) -> list[LeasedMessage]:
-        """Lease available messages to a group member. An unlocked read comes first, so idle polling does not write."""
+        # An unlocked read comes first, so idle polling does not write.
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
         if self._is_group_idle(mailbox_id, group, priorities):
@@ -105,7 +105,6 @@ class QueueGroupRepository(Repository):
         ]
 
     def get_mailbox_for_lease(self, lease_id: str) -> Mailbox:
-        """Return the mailbox that a lease belongs to, or raise `NotFound` with code `lease_not_found`."""
         not_found = NotFound("the lease does not exist or has ended", code="lease_not_found")
         if "\0" in lease_id:
             raise not_found
@@ -127,7 +126,6 @@ class QueueGroupRepository(Repository):
         delay: timedelta = timedelta(0),
         untried: bool = False,
     ) -> bool:
-        """Acknowledge or release a leased message under the mailbox's lock. Returns False if the lease has ended."""
         if "\0" in lease_id:
             return False
         with self._transaction() as transaction:
@@ -159,10 +157,7 @@ class QueueGroupRepository(Repository):
         return True
 
     def extend_leases(self, holder: str, *, lease: timedelta) -> int:
-        """Extend a holder's unexpired leases and return the count.
-
-        Locked rows are skipped: either the other transaction ends them or the next call extends them.
-        """
+        # Locked rows are skipped: either the other transaction ends them or the next call extends them.
         with self._transaction() as transaction:
             connection = transaction.connection
             self._database.prefer_index_scans(connection)
@@ -176,7 +171,6 @@ class QueueGroupRepository(Repository):
             return connection.execute(extended.values(until=at + lease)).rowcount
 
     def release_holder(self, holder: str) -> list[tuple[MailboxId, int]]:
-        """Release all leases of a holder and return each affected mailbox with its last sequence number."""
         held = select(group_leases.c.mailbox_id).where(group_leases.c.holder == holder).distinct()
         with self._database.read() as connection:
             mailbox_ids = set(connection.execute(held).scalars())

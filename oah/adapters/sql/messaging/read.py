@@ -47,7 +47,10 @@ class MessageCandidate(NamedTuple):
 
 
 class MessageReadRepository(Repository):
-    """Repository for reading and deleting mailbox messages."""
+    """Repository for reading and deleting mailbox messages.
+
+    Implements `MessageReadStore`, which documents the methods.
+    """
 
     def read_messages(
         self,
@@ -58,11 +61,8 @@ class MessageReadRepository(Repository):
         priorities: Sequence[Priority] = tuple(Priority),
         max_bytes: int = MAX_READ_BYTES,
     ) -> list[Message]:
-        """Return the messages after the given watermarks.
-
-        Selection and fetching are separate queries. If all selected messages are deleted or expire in between, the read
-        is retried, because an empty result would put the reader to sleep.
-        """
+        # Selection and fetching are separate queries. If all selected messages are deleted or expire in between, the
+        # read is retried, because an empty result would put the reader to sleep.
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
         while True:
@@ -100,7 +100,6 @@ class MessageReadRepository(Repository):
         tag: str | None = None,
         since: datetime | None = None,
     ) -> Page[Message]:
-        """List messages without payloads, by descending priority and then sequence number."""
         if limit < 1:
             raise InvalidRequest("limit must be at least 1")
         limit = min(limit, MAX_PAGE_SIZE)
@@ -122,7 +121,6 @@ class MessageReadRepository(Repository):
         return Page(tuple(items[:limit]), None if last is None else f"{last.priority.value}.{last.seq}")
 
     def peek_message(self, mailbox_id: MailboxId, seq: int) -> Message:
-        """Return a message by sequence number without consuming it, or raise `NotFound`."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             _require_mailbox(connection, mailbox_id)
@@ -132,7 +130,6 @@ class MessageReadRepository(Repository):
         return message_from_row(row)
 
     def delete_message(self, mailbox_id: MailboxId, seq: int) -> bool:
-        """Delete a message and return whether it was deleted. An expired message counts as missing."""
         with self._database.read() as connection:
             statement = select(mailboxes.c.session_id).where(mailboxes.c.id == mailbox_id)
             session = connection.execute(statement).scalar()
@@ -151,7 +148,7 @@ class MessageReadRepository(Repository):
             return delete_message_rows(connection, mailbox_id, [row.id], [seq]) > 0
 
     def purge_messages(self, mailbox_id: MailboxId) -> int:
-        """Delete all messages in a mailbox and return how many were unexpired."""
+        # Expired messages are deleted too, but not counted.
         with self._transaction() as transaction:
             connection = transaction.connection
             self._database.prefer_index_scans(connection)

@@ -25,13 +25,9 @@ MAX_EVENTS = 200
 
 
 class MessageTraceRepository(Repository):
-    """Repository for message traces."""
+    """Repository for message traces. Implements `MessageTraceStore`, which documents the methods."""
 
     def trace_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> MessageTrace:
-        """Return a message's delivery state, dead letters and events.
-
-        Raises `NotFound` if it is unknown or belongs to another workspace.
-        """
         hint = "messages deleted from a mailbox cannot be traced"
         unknown = NotFound(f"message {message_id} not found", code="message_not_found", hint=hint)
         if "\0" in message_id:

@@ -38,7 +38,6 @@ class ActivityRepository(Repository):
     """SQL implementation of `ActivityStore`."""
 
     def get_activity(self, workspace_id: WorkspaceId | None, interval: timedelta, buckets: int) -> Activity:
-        """Summarize the latest `buckets` intervals of one workspace or of all."""
         unfinished = (
             select(runs.c.status, func.count())
             .where(in_workspace(workspace_id), runs.c.status.in_(UNFINISHED))
@@ -50,18 +49,15 @@ class ActivityRepository(Repository):
         return Activity(counts["queued"], counts["running"], counts["waiting_tool"], finished)
 
     def has_work(self, *, within: timedelta) -> bool:
-        """See `ActivityStore`."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             return bool(connection.scalar(select_has_work(), {"within": within // MICROSECOND}))
 
     def count_unsaved_sessions(self) -> int:
-        """See `ActivityStore`."""
         with self._database.read() as connection:
             return count_unsaved_sessions(connection)
 
     def get_work_health(self, workspace_id: WorkspaceId | None) -> WorkHealth:
-        """Examine one workspace, or all of them together with the database's connections."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             return read_work_health(connection, workspace_id)

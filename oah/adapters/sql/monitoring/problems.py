@@ -63,7 +63,6 @@ class ProblemRepository(Repository):
     """Implements `ProblemStore`."""
 
     def read_facts(self, workspace_id: WorkspaceId | None) -> ProblemFacts:
-        """Read the current facts."""
         # A run's dead letter repeats its quarantine.
         letters = _select_tally(dead_letters, dead_letters.c.first_at, workspace_id).where(
             text(DEAD), dead_letters.c.kind != "run"
@@ -83,7 +82,6 @@ class ProblemRepository(Repository):
             )
 
     def list_failure_times(self, workspace_id: WorkspaceId | None, pool: str, code: str) -> list[datetime]:
-        """Return when the latest runs of a pool failed with an error code, newest first."""
         latest = _LATEST_ENDINGS.c
         query = select(latest.ended_at).where(
             latest.error_code == code,
@@ -94,7 +92,6 @@ class ProblemRepository(Repository):
             return sorted(connection.scalars(query), reverse=True)
 
     def get_last_progress(self, run_id: RunId) -> datetime | None:
-        """Return the time of an active run's start, or of its last output, step or progress report."""
         with self._database.read() as connection:
             row = connection.execute(_select_progress().where(runs.c.id == run_id)).first()
         return None if row is None else _find_last_progress(row)

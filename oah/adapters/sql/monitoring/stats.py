@@ -42,7 +42,7 @@ LANE_RUNS = (
 
 
 class StatsRepository(Repository):
-    """Repository for run and session statistics."""
+    """Repository for run and session statistics. Implements `RunStatsStore`, which documents the methods."""
 
     def get_counts(self, workspace_id: WorkspaceId | None, *, lease: timedelta, ended: bool = True) -> StoreCounts:
         """Count runs and sessions in one workspace or in all.
@@ -91,12 +91,10 @@ class StatsRepository(Repository):
             )
 
     def count_queued_runs(self) -> int:
-        """Add up the workspaces' counters of queued runs."""
         with self._database.read() as connection:
             return _read_count(connection, select_queued_count(None))
 
     def count_runs_by_lane(self) -> dict[Lane, LaneRunCounts]:
-        """Count the running and waiting runs of each lane."""
         found: dict[Lane, Counter[str]] = {}
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
@@ -115,7 +113,6 @@ class StatsRepository(Repository):
         }
 
     def filter_existing_sessions(self, sessions: Sequence[SessionId]) -> set[SessionId]:
-        """Return the given session IDs that exist, querying in batches."""
         known: set[SessionId] = set()
         with self._database.read() as connection:
             for begin in range(0, len(sessions), LOOKUP_BATCH_SIZE):
@@ -124,7 +121,6 @@ class StatsRepository(Repository):
         return known
 
     def recovery_stats(self, workspace_id: WorkspaceId | None) -> RecoveryStats:
-        """Summarize recovered runs by recovery state and reason."""
         reason = runs.c.recovery["reason"].as_string()
         last = func.max(runs.c.recovery["last_recovered_at"].as_string())
         ended = runs.c.ended_at

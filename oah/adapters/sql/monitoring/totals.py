@@ -37,7 +37,6 @@ class TotalsRepository(Repository):
     """SQL implementation of `TotalsStore`."""
 
     def advance(self, *, margin: timedelta, limit: int) -> bool:
-        """Count about `limit` more runs that ended over `margin` ago, and return whether none is left."""
         with self._transaction() as transaction:
             connection = transaction.connection
             self._database.prefer_index_scans(connection)
@@ -52,7 +51,6 @@ class TotalsRepository(Repository):
         return until == horizon
 
     def read(self) -> Totals:
-        """Return the counted runs and all recorded usage."""
         pools: defaultdict[str, dict[str, float]] = defaultdict(dict)
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)

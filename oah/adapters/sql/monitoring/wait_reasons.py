@@ -39,10 +39,12 @@ _ELIGIBLE = "{0}.status = 'queued' AND NOT {0}.deferred"
 
 
 class WaitReasonRepository(Repository):
-    """Repository for wait reasons and stuck-work diagnostics."""
+    """Repository for wait reasons and stuck-work diagnostics.
+
+    Implements `WaitReasonStore`, which documents the methods.
+    """
 
     def get_wait_details(self, runs: Sequence[RunId]) -> dict[RunId, WaitDetails]:
-        """Return the data needed to explain the wait of each given run that is queued."""
         if not runs:
             return {}
         with self._database.read() as connection:
@@ -57,7 +59,6 @@ class WaitReasonRepository(Repository):
         )
 
     def get_provider_waits(self, runs: Sequence[RunId]) -> dict[RunId, ProviderWait]:
-        """Return the wait of each given run whose current attempt waits for a provider's rate limit."""
         c = run_attempts.c
         statement = select(c.run_id, c.held_until, c.usage[HOLD_MESSAGE].as_string()).where(
             c.run_id.in_(runs), c.ended_at.is_(None), c.held_until > now()
@@ -75,7 +76,7 @@ class WaitReasonRepository(Repository):
         waiting_for: timedelta,
         limit: int,
     ) -> Diagnosis:
-        """Find stuck work in one workspace or in all. Each query reads one row beyond `limit` to detect truncation."""
+        # Each query reads one row beyond `limit` to detect truncation.
         workspace_filter: list[ColumnElement[bool]] = (
             [] if workspace_id is None else [sessions.c.workspace_id == workspace_id]
         )

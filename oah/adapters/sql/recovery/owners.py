@@ -28,7 +28,7 @@ _AWAITS_AGENTS = (has_open_wait(MESSAGE_WAIT) & ~has_open_wait("question")).labe
 
 
 class OwnerRepository(Repository):
-    """Repository for reading session owners."""
+    """Repository for reading session owners. Implements `OwnerStore`, which documents the methods."""
 
     def list_owners(
         self, *, stale_for: timedelta | None = None, limit: int = 1_000, after: SessionId | None = None
@@ -57,13 +57,11 @@ class OwnerRepository(Repository):
             return read_owners(self._database, connection, statement)
 
     def list_owners_by_name(self, name: str) -> list[OwnerRow]:
-        """Return the owner rows of every process that has had the given worker name."""
         ids = select(workers.c.id).where(workers.c.name == name)
         with self._database.read() as connection:
             return read_owners(self._database, connection, _select_owners().where(session_owners.c.worker_id.in_(ids)))
 
     def filter_names_owning_sessions(self, names: Collection[str], *, host: str | None = None) -> set[str]:
-        """Return those of the worker names under which some process owns a session, optionally only on one host."""
         statement = select(workers.c.name).join(session_owners, session_owners.c.worker_id == workers.c.id).distinct()
         if host is not None:
             statement = statement.where(workers.c.host == host)

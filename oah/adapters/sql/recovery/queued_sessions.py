@@ -56,15 +56,14 @@ CLOCK_TOLERANCE_US = 100_000
 
 
 class QueueRepository(Repository):
-    """Repository for the queue queries of reconcile, rehydrate and relay, and for promoting due runs."""
+    """Repository for the queue queries of reconcile, rehydrate and relay, and for promoting due runs.
+
+    Implements `QueueStore`, which documents the methods.
+    """
 
     def list_queued_sessions(
         self, epoch: EpochId, *, after: SessionId | None, limit: int, wrong_epoch_only: bool = False
     ) -> list[QueuedSession]:
-        """Return a page of sessions with queued runs, in ID order.
-
-        `wrong_epoch_only` restricts it to those not yet enqueued in this epoch.
-        """
         with self._indexed_read() as connection:
             if not wrong_epoch_only:
                 return self._load_queued_sessions(connection, _scan_session_ids(connection, after, limit), epoch)
@@ -126,10 +125,6 @@ class QueueRepository(Repository):
             return self._load_pending_runs(connection, ids)
 
     def promote(self, runs: Sequence[RunId], holds_ended: Sequence[SessionId], epoch: EpochId) -> list[QueuedSession]:
-        """Make due runs eligible and remove expired holds.
-
-        The caller determines what is due from the broker's clock.
-        """
         with self._database.read() as connection:
             of_runs = set(connection.execute(_select_run_sessions(runs)).scalars()) if runs else set()
         session_ids = sorted({SessionId(session) for session in of_runs} | set(holds_ended))

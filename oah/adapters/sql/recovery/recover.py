@@ -34,26 +34,25 @@ _NEWEST_EPOCH = select(dispatch_epochs.c.id).order_by(dispatch_epochs.c.number.d
 
 
 class RecoveryRepository(Repository):
-    """Repository for the recovery and epoch writes of the leader and of starting workers."""
+    """Repository for the recovery and epoch writes of the leader and of starting workers.
+
+    Implements `RecoveryStore`, which documents the methods.
+    """
 
     def apply_recovery(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult]:
-        """Apply the recoveries in one transaction. A conflict skips its session, and an error undoes all."""
         if not writes:
             return []
         with self._transaction(write.owner.session_id for write in writes) as transaction:
             return recover_sessions(transaction, writes)
 
     def record_shutdown(self, worker_id: WorkerId) -> None:
-        """Record that a worker has begun to shut down, in the table that also holds its drain commands."""
+        # The record is in the table that also holds the worker's drain commands.
         values = {"worker_id": worker_id, "kind": _SHUTDOWN, "given_by": worker_id}
         with self._database.write() as connection:
             connection.execute(insert(worker_commands).values(**values, at=now(), taken_at=now()))
 
     def filter_draining_workers(self, workers: Collection[WorkerId]) -> set[WorkerId]:
-        """Return the given workers that are shutting down or draining, according to the commands they have taken.
-
-        A later uncordon cancels a drain, but not a shutdown.
-        """
+        # The commands that a worker has taken decide this. A later uncordon cancels a drain, but not a shutdown.
         c = worker_commands.c
         kinds = (_SHUTDOWN, CommandKind.DRAIN.value, CommandKind.UNCORDON.value)
         statement = select(c.worker_id, c.kind).where(c.kind.in_(kinds), c.taken_at.is_not(None)).order_by(c.id)
@@ -64,10 +63,7 @@ class RecoveryRepository(Repository):
         return {WorkerId(each) for each, kind in latest.items() if each in stopping or kind == CommandKind.DRAIN}
 
     def filter_workers_that_took_last_attempts(self, workers: Collection[WorkerId]) -> set[WorkerId]:
-        """Return the given workers whose loss used up the last recovery attempt of a run that is still unfinished.
-
-        The newest history entry in a run's recovery record names the lost worker.
-        """
+        # The newest history entry in a run's recovery record names the lost worker.
         statement = select(runs.c.recovery).where(
             text(RECOVERED), runs.c.recovery_state == RecoveryState.REQUEUED, runs.c.ended_at.is_(None)
         )
@@ -77,7 +73,7 @@ class RecoveryRepository(Repository):
         return {entry.get("worker") for each in spent for entry in (each.get("history") or ())[-1:]} & set(workers)
 
     def deployment_id(self) -> str:
-        """Identify the database by its name and the time at which the first migration created the default workspace."""
+        # The name joins the database's name and the time at which the first migration created the default workspace.
         name = func.current_database() if self._database.dialect == "postgresql" else literal("SQLite")
         statement = select(name, workspaces.c.created_at).where(workspaces.c.id == "default")
         with self._database.read() as connection:
@@ -91,10 +87,6 @@ class RecoveryRepository(Repository):
         return None if newest is None else EpochId(newest)
 
     def mint_epoch(self, new: EpochId, *, over: EpochId | None) -> bool:
-        """Create an epoch if the expected one is still the newest.
-
-        Returns False if another process created one first.
-        """
         statement = select(dispatch_epochs.c.number, dispatch_epochs.c.id).order_by(dispatch_epochs.c.number.desc())
         with self._database.write() as connection:
             newest = connection.execute(statement.limit(1)).first()

@@ -62,7 +62,6 @@ class AgentStepRepository(Repository):
     """Implements `AgentStepStore`. The rows have no deadline, because the worker enforces their timeout."""
 
     def record(self, steps: Sequence[AgentStep]) -> Mapping[SessionId, int]:
-        """Store steps under their fences, and return the last new event number of each session."""
         with self._hot_transaction((step.fence.session_id for step in steps), reads_sessions=False) as transaction:
             active_fences = defer_active_fences(transaction, {step.fence for step in steps})
             batch = _StepBatch(transaction, steps)

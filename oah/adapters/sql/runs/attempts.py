@@ -77,13 +77,9 @@ MISSING_SESSION_STATE = SessionQueueState(waiting=None, held=False, holds={}, no
 
 
 class AttemptRepository(Repository):
-    """Repository for the hot path of run execution."""
+    """Repository for the hot path of run execution. Implements `AttemptStore`, which documents the methods."""
 
     def start(self, worker_id: WorkerId, epoch: EpochId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        """Start the next eligible run of each claimed session.
-
-        Locking and starting are separate statements, so the run is chosen from a snapshot taken after the lock.
-        """
         if not claims:
             return []
         try:
@@ -115,7 +111,7 @@ class AttemptRepository(Repository):
         return [replies.get(claim.session_id, NothingEligible(claim.session_id)) for claim in claims]
 
     def resolve_in_doubt_start(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
-        """Determine whether an in-doubt start committed. Taking the session lock waits for any commit in flight."""
+        # Taking the session lock waits for any commit in flight.
         if not claims:
             return []
         with self._transaction(claim.session_id for claim in claims) as transaction:
@@ -177,21 +173,14 @@ class AttemptRepository(Repository):
         return [replace(each, due=due[index]) if index in due else each for index, each in enumerate(results)]
 
     def resolve_in_doubt_settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
-        """Determine whether an in-doubt settle committed.
-
-        Under the session lock, the attempt's row shows whether it ended with the requested outcome or was ended by
-        another process.
-        """
+        # Under the session lock, the attempt's row shows whether it ended as requested or another process ended it.
         if not settlements:
             return []
         with self._transaction(settlement.fence.session_id for settlement in settlements) as transaction:
             return [_resolve_settle_outcome(transaction, settlement) for settlement in settlements]
 
     def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
-        """Return runs to the queue.
-
-        A run with a pending cancel request is cancelled instead, since nothing else would act on the request.
-        """
+        # A run with a pending cancel request is cancelled instead, since nothing else would act on the request.
         if not fences:
             return []
         ids = sorted({fence.session_id for fence in fences})
@@ -203,7 +192,7 @@ class AttemptRepository(Repository):
     def drop_owner(
         self, worker_id: WorkerId, sessions: Sequence[tuple[SessionId, ClaimToken]]
     ) -> list[RunTransitionResult]:
-        """Delete the worker's owner rows, except for sessions with an active run."""
+        # A session with an active run keeps its owner row.
         if not sessions:
             return []
         with self._database.hot() as sql:
@@ -217,7 +206,7 @@ class AttemptRepository(Repository):
         ]
 
     def append_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
-        """Append output events, checking the fence after taking the session locks."""
+        # The fence is checked after the session locks are taken.
         if not chunks:
             return []
         rows = [
@@ -237,10 +226,6 @@ class AttemptRepository(Repository):
     def mark(
         self, worker_id: WorkerId, table: Sequence[tuple[SessionId, ClaimToken]], *, timeout: timedelta
     ) -> MarkReply:
-        """Refresh the worker's owner rows and report which sessions it still owns.
-
-        Raises `Unavailable` after `timeout`, in which case no lease is confirmed.
-        """
         if not table:
             return MarkReply(frozenset())
         marked = self._database.mark(worker_id, table, timeout=timeout)

@@ -38,7 +38,6 @@ class CancellationRepository(Repository):
     """Implementation of `CancellationStore`."""
 
     def cancel_runs(self, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, by: str) -> list[CancelReply]:
-        """Cancel runs by ID. A run that is missing or in another workspace gets no reply."""
         require_storable(by=by)
         with self._database.read() as connection:
             selected = in_values(connection, runs.c.id, run_ids)
@@ -48,7 +47,6 @@ class CancellationRepository(Repository):
         return self._with_locks(session_ids, lambda transaction: _cancel_trees(transaction, selected, by=by))
 
     def cancel_session(self, session_id: SessionId, *, by: str, children_of: RunId | None = None) -> list[CancelReply]:
-        """Close a session and cancel its runs, or only those whose parent is `children_of`."""
         require_storable(by=by)
         selected = (runs.c.session_id == session_id) & runs.c.status.in_(LIVE)
         if children_of is not None:
@@ -67,7 +65,6 @@ class CancellationRepository(Repository):
         return self._with_locks({session_id, *session_ids}, close)
 
     def cancel_descendants(self, parents: Sequence[RunId]) -> list[CancelReply]:
-        """Cancel the descendants of those parents that are cancelled or being cancelled."""
         with self._database.read() as connection:
             children = [child.run_id for child in find_children_to_cancel(connection, parents)]
             if not children:

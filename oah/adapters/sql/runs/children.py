@@ -68,13 +68,10 @@ def find_runs_with_live_children(sql: Statements, of: Sequence[RunId]) -> set[Ru
 
 
 class ChildRunRepository(Repository):
-    """Repository for child runs and sessions."""
+    """Repository for child runs and sessions. Implements `ChildRunStore`, which documents the methods."""
 
     def open_child_session(self, session: Session, parent: ParentAttempt) -> tuple[Session, bool]:
-        """Create a child session and return it with a flag that is True if it already existed.
-
-        The lock on the parent's session prevents the parent's attempt from ending concurrently.
-        """
+        # The lock on the parent's session prevents the parent's attempt from ending concurrently.
         require_storable(id=session.id)
         with self._transaction([parent.session_id]) as transaction:
             row = require_active_parent(transaction.hot.read_parents([parent.run_id]), parent)
@@ -91,7 +88,6 @@ class ChildRunRepository(Repository):
             return session_from_row(transaction.connection.execute(statement).one()), False
 
     def list_parents_with_live_children(self, *, after: RunId | None, limit: int) -> list[RunId]:
-        """Return a page of runs with unfinished children that have no stop request yet."""
         statement = (
             select(runs.c.parent_run_id)
             .where(runs.c.parent_run_id.is_not(None), runs.c.status.in_(LIVE), runs.c.cancel_requested_at.is_(None))
@@ -105,7 +101,6 @@ class ChildRunRepository(Repository):
             return [RunId(row[0]) for row in connection.execute(statement)]
 
     def filter_runs_with_live_children(self, runs: Sequence[RunId]) -> set[RunId]:
-        """Return the given runs that have unfinished children in other sessions."""
         if not runs:
             return set()
         with self._database.lookup() as sql:

@@ -28,7 +28,7 @@ _READ_RUN_EVENTS = Statement(_NEXT_EVENTS.where(run_events.c.run_id == bindparam
 
 
 class EventRepository(Repository):
-    """Repository for reading session events."""
+    """Repository for reading session events. Implements `EventStore`, which documents the methods."""
 
     def list_events(self, session_id: SessionId, *, after: int, limit: int, run_id: RunId | None = None) -> list[Event]:
         """Return the events of a session, or of one of its runs, numbered above `after`, in order."""
@@ -39,10 +39,7 @@ class EventRepository(Repository):
         return decode_readable(event_from_row, (row for row in rows if row.session_id == session_id))
 
     def list_events_since(self, cursors: Mapping[SessionId, int], *, limit: int) -> list[Event]:
-        """Return each session's events after its cursor, in one round trip.
-
-        Sessions share `limit` equally so that none is starved.
-        """
+        # Sessions share `limit` equally, so that none is starved.
         if not cursors:
             return []
         share = max(1, limit // len(cursors))

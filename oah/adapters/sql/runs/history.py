@@ -23,7 +23,6 @@ class RunHistoryRepository(Repository):
     def list_ended(
         self, after: HistoryCursor, *, until: datetime, limit: int
     ) -> tuple[list[RunHistory], HistoryCursor]:
-        """Return the next finished runs and the cursor that follows them."""
         agent = select(sessions.c.agent).where(sessions.c.id == runs.c.session_id).scalar_subquery()
         statement = (
             select(*EXCERPT_COLUMNS, agent)

@@ -46,10 +46,9 @@ T = TypeVar("T")
 
 
 class QuestionRepository(StepRepository):
-    """Repository for agent questions and their answers."""
+    """Repository for agent questions and their answers. Implements `QuestionStore`, which documents the methods."""
 
     def record_questions(self, questions: Sequence[NewQuestion]) -> list[RecordedQuestion]:
-        """Record questions in one transaction, deduplicating repeated calls by key."""
         if not questions:
             return []
         with self._hot_transaction(each.fence.session_id for each in questions) as transaction:
@@ -72,7 +71,6 @@ class QuestionRepository(StepRepository):
         return recorded
 
     def get_open_question(self, caller: RunCaller) -> Step | None:
-        """Return the run's latest open wait step if it is a question."""
         with self._fenced_run(caller, active=False):
             pass
         step = self.get_open_waits([caller.run_id]).get(caller.run_id)
@@ -81,10 +79,7 @@ class QuestionRepository(StepRepository):
     def answer_question(
         self, caller: RunCaller, number: int, answer: str, *, reason: str | None = None
     ) -> WorkerId | None:
-        """Store an answer and return the run's worker.
-
-        This clears the question's deadline, so it cannot time out while the run waits to resume.
-        """
+        # The answer clears the question's deadline, so it cannot time out while the run waits to resume.
         require_storable(answer=answer, reason=reason)
         with self._fenced_run(caller, active=False) as (transaction, run):
             step = find_open_question(transaction, run)
@@ -115,7 +110,6 @@ class QuestionRepository(StepRepository):
             return run.worker_id
 
     def withdraw_question(self, fence: RunFence, number: int) -> bool:
-        """Mark an open question as withdrawn, unless it has an answer."""
         with self._transaction([fence.session_id]) as transaction:
             run = find_fenced_run(transaction, fence)
             step = None if run is None else find_open_question(transaction, run)
@@ -125,7 +119,6 @@ class QuestionRepository(StepRepository):
             return True
 
     def resume_answered(self, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]) -> list[ResumedAnswer | None]:
-        """Resume runs whose waits have been satisfied, in one transaction."""
         if not waits:
             return []
         with self._hot_transaction(fence.session_id for fence, _ in waits) as transaction:
@@ -160,7 +153,6 @@ class QuestionRepository(StepRepository):
     def record_sleep(
         self, fence: RunFence, number: int, call: str, *, has_hooks: bool = False, checkpoint: str = ""
     ) -> RunTransitionResult:
-        """See `QuestionStore`."""
         with self._transaction([fence.session_id]) as transaction:
             run = find_fenced_run(transaction, fence)
             step = None if run is None else _defer_step_of_attempt(transaction, fence, number)()
@@ -178,7 +170,6 @@ class QuestionRepository(StepRepository):
         return build_write_result(queue_state, applied=True, status=status, number=event)
 
     def wake_runs(self, *, limit: int, everyone: bool = False) -> list[tuple[SessionId, int]]:
-        """See `QuestionStore`."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             due = connection.execute(sleep.select_due(everyone=everyone).limit(limit)).all()
@@ -193,13 +184,11 @@ class QuestionRepository(StepRepository):
         return woken
 
     def list_tied_workers(self) -> set[WorkerId]:
-        """See `QuestionStore`."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             return {WorkerId(row.worker_id) for row in connection.execute(sleep.select_tied_workers())}
 
     def record_auto_answer(self, fence: RunFence, data: Mapping[str, Any]) -> int:
-        """Append an answer event and return its number, or 0 if the fence no longer matches."""
         with self._hot_transaction([fence.session_id]) as transaction:
             if not is_active(transaction, fence):
                 return 0

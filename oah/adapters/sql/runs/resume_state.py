@@ -37,7 +37,7 @@ _READ_REPORT = Statement(select(runs.c.report).filter_by(id=bindparam("run")))
 
 
 class ConversationRepository(Repository):
-    """Repository for the resume state of sessions."""
+    """Repository for the resume state of sessions. Implements `ConversationStore`."""
 
     def unbind_homes(self, sessions_: Sequence[tuple[SessionId, str]]) -> int:
         """Unbind session homes from the given hosts and return how many changed.
@@ -95,7 +95,6 @@ class ConversationRepository(Repository):
     def record_files(
         self, fence: RunFence, home: SessionHome, warnings: Sequence[FileWarning], *, pause: bool = False
     ) -> bool:
-        """See `ConversationStore`."""
         session_id = fence.session_id
         with self._hot_transaction([session_id]) as transaction:
             if not is_active(transaction, fence):
@@ -118,7 +117,6 @@ class ConversationRepository(Repository):
     def record_checkpoint(
         self, fence: RunFence, home: SessionHome | None, usage: Usage, *, uploads_saved: bool = False
     ) -> bool:
-        """See `ConversationStore`."""
         with self._hot_transaction([fence.session_id]) as transaction:
             ledger = AttemptLedger(transaction, [fence] if usage else [])
             if not is_active(transaction, fence):
@@ -139,7 +137,6 @@ class ConversationRepository(Repository):
         *,
         parked: ClaimToken | None = None,
     ) -> bool:
-        """See `ConversationStore`."""
         owner = select(session_owners.c.session_id).where(session_owners.c.session_id == session_id)
         if parked is not None:
             owner = owner.where(~(session_owners.c.parked & (session_owners.c.claim_token == parked)))
@@ -153,7 +150,6 @@ class ConversationRepository(Repository):
         return True
 
     def record_continuation(self, fence: RunFence, continuation: Continuation) -> bool:
-        """See `ConversationStore`."""
         at = continuation.checkpoint_at
         data = {**asdict(continuation), "checkpoint_at": None if at is None else at.isoformat()}
         with self._hot_transaction([fence.session_id]) as transaction:
@@ -163,7 +159,6 @@ class ConversationRepository(Repository):
         return True
 
     def end_preferences(self, session_ids: Sequence[SessionId]) -> set[SessionId]:
-        """See `ConversationStore`."""
         portable: set[SessionId] = set()
         if not session_ids:
             return portable
@@ -178,7 +173,6 @@ class ConversationRepository(Repository):
         return portable
 
     def find_borrowed_directories(self) -> set[SessionId]:
-        """See `ConversationStore`."""
         inside = (sessions.c.state != SessionState.CLOSED, sessions.c.cwd.contains("/ses_", autoescape=True))
         with self._database.read() as connection:
             paths = connection.execute(select(sessions.c.cwd).where(*inside).distinct()).scalars()

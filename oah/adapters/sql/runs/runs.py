@@ -45,7 +45,10 @@ ACTIVE = ("running", "waiting_tool")
 
 
 class RunRepository(Repository):
-    """Repository for run operations other than submission and execution."""
+    """Repository for run operations other than submission and execution.
+
+    Implements `RunStore`, which documents the methods.
+    """
 
     def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run:
         """Return a run, or raise `NotFound` if it is missing or in another workspace."""
@@ -53,7 +56,6 @@ class RunRepository(Repository):
             return require_run(sql, run_id, workspace_id)
 
     def list_runs(self, where: RunFilter) -> Page[Run]:
-        """List matching runs, newest first."""
         with self._database.read() as connection:
             conditions = select_conditions(connection, where)
             if where.session_id is None and where.parent_run_id is None:
@@ -81,7 +83,6 @@ class RunRepository(Repository):
             )
 
     def has_used(self, workspace_id: WorkspaceId | None, *, pool: str | None = None, worker: str | None = None) -> bool:
-        """Return whether a stored session has this pool, or else whether a stored attempt had this worker."""
         if worker is None:
             used = select(sessions.c.workspace_id).where(sessions.c.pool == pool)
         else:
@@ -93,7 +94,6 @@ class RunRepository(Repository):
             return bool(connection.scalar(select(used.exists())))
 
     def list_session_queue(self, session_id: SessionId, *, limit: int) -> list[Run]:
-        """Return the session's active run, then its queued runs by position, with deferred runs last."""
         statement = (
             _select_runs()
             .where(runs.c.session_id == session_id, runs.c.status.in_([*ACTIVE, "queued"]))

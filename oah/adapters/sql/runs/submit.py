@@ -391,7 +391,10 @@ def submit_in_transaction(sql: Statements, new: NewRun, limits: SubmitLimits) ->
 
 
 class SubmissionRepository(Repository):
-    """Repository for submitting runs and marking them as enqueued."""
+    """Repository for submitting runs and marking them as enqueued.
+
+    Implements `SubmissionStore`, which documents the methods.
+    """
 
     def __init__(self, database: Database, telemetry: Telemetry) -> None:
         super().__init__(database, telemetry)
@@ -420,7 +423,7 @@ class SubmissionRepository(Repository):
         return results()
 
     def mark_enqueued(self, runs: Sequence[RunId], epoch: EpochId) -> None:
-        """Mark runs as enqueued in the broker in this epoch, skipping locked rows."""
+        # Locked rows are skipped.
         if runs:
             with self._database.hot() as sql:
                 sql.mark_enqueued(sorted(set(runs)), epoch)

@@ -43,18 +43,15 @@ SELECT s.run_id, s.number, r.session_id FROM (SELECT run_id, number FROM run_ste
 
 
 class TimeoutRepository(Repository):
-    """Timeout enforcement, called by the leader."""
+    """Timeout enforcement, called by the leader. Implements `TimeoutStore`, which documents the methods."""
 
     def expire_queued(self, *, limit: int, should_continue: Callable[[], bool] = lambda: True) -> list[ExpiredRun]:
-        """Time out queued runs that are past their start timeout or deadline.
-
-        The longest overdue are selected first. The start timeout applies only to the first attempt.
-        """
+        # The runs that are longest overdue come first.
         rows = self._find_due_rows(_EXPIRED, limit)
         return self._apply(rows, lambda transaction, row: _expire_if_overdue(transaction, row.id), should_continue)
 
     def stop_overdue(self, *, limit: int, should_continue: Callable[[], bool] = lambda: True) -> list[OverdueStep]:
-        """Close overdue steps and request one stop per run. A step of an ended attempt is closed without a stop."""
+        # A step of an ended attempt is closed without a stop.
         rows = self._find_due_rows(_OVERDUE, limit)
         return self._apply(
             rows, lambda transaction, row: _stop_overdue_step(transaction, row.run_id, row.number), should_continue

@@ -29,36 +29,30 @@ class UploadRepository(Repository):
     """Implements `UploadStore`."""
 
     def add(self, session_id: SessionId, upload: Upload) -> None:
-        """Store an upload, replacing any with the same path."""
         with self._transaction([session_id]) as transaction:
             add_upload(transaction.connection, session_id, upload)
 
     def pending_sizes(self, session_id: SessionId) -> Mapping[str, int]:
-        """Return the size of each pending upload by path."""
         with self._database.read() as connection:
             return _read_sizes(connection, session_id, _PENDING)
 
     def read_pending(self, session_id: SessionId, path: str) -> bytes | None:
-        """Return the content of a pending upload, or None if there is none."""
         statement = select(_c.content).where(_c.session_id == session_id, _c.path == path, _PENDING)
         with self._database.read() as connection:
             return connection.execute(statement).scalar()
 
     def missing_from(self, session_id: SessionId, storage_id: str) -> Mapping[str, Upload]:
-        """Return the uploads that have not been written to this storage, by upload ID."""
         missing = (_c.session_id == session_id, _c.written_to.is_distinct_from(storage_id))
         with self._database.read() as connection:
             rows = connection.execute(select(session_uploads).where(*missing).order_by(_c.path))
             return {row.upload_id: Upload(row.path, row.content, row.executable) for row in rows}
 
     def mark_written(self, session_id: SessionId, upload_ids: Sequence[str], storage_id: str) -> None:
-        """Record that the uploads were written to this storage."""
         written = update(session_uploads).where(_c.session_id == session_id, _c.upload_id.in_(upload_ids))
         with self._transaction([session_id]) as transaction:
             transaction.connection.execute(written.values(written_to=storage_id))
 
     def discard(self, session_id: SessionId) -> int:
-        """Delete the session's stored uploads and return their number."""
         with self._transaction([session_id]) as transaction:
             count = transaction.connection.execute(delete(session_uploads).where(_c.session_id == session_id)).rowcount
             _update_flag(transaction.connection, session_id)

@@ -29,13 +29,10 @@ UPDATABLE_FIELDS = frozenset({"name", "cron", "timezone", "overlap", "session_id
 
 
 class ScheduleRepository(Repository):
-    """Repository for schedule definitions."""
+    """Repository for schedule definitions. Implements `ScheduleStore`, which documents the methods."""
 
     def create_schedule(self, schedule: NewSchedule, *, limit: int = 1_000) -> Schedule:
-        """Create a schedule.
-
-        Concurrent creates can slightly exceed the workspace's limit, which only serves to bound the leader's work.
-        """
+        # Concurrent creates can slightly exceed the limit, which only serves to bound the leader's work.
         require_storable(
             id=schedule.id, name=schedule.name, cron=schedule.cron, timezone=schedule.timezone, by=schedule.by
         )
@@ -77,7 +74,6 @@ class ScheduleRepository(Repository):
     def list_schedules(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100
     ) -> Page[Schedule]:
-        """List schedules, newest first."""
         statement = select(schedules)
         if workspace_id is not None:
             statement = statement.where(schedules.c.workspace_id == workspace_id)
@@ -93,7 +89,6 @@ class ScheduleRepository(Repository):
             )
 
     def get_schedule(self, named: str, workspace_id: WorkspaceId | None) -> Schedule:
-        """Return a schedule by ID or name, or raise `NotFound`."""
         with self._database.read() as connection:
             return _get_schedule(connection, named, workspace_id)
 
@@ -106,7 +101,6 @@ class ScheduleRepository(Repository):
         by: str,
         seen: datetime | None = None,
     ) -> Schedule:
-        """Update a schedule under its row lock."""
         if unknown := set(changes) - UPDATABLE_FIELDS:
             raise InvalidRequest(f"cannot update schedule fields: {', '.join(sorted(unknown))}")
         values = dict(changes)
@@ -130,7 +124,6 @@ class ScheduleRepository(Repository):
             return _get_schedule(connection, before.id, None)
 
     def delete_schedule(self, schedule_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Schedule:
-        """Delete a schedule and its firings."""
         with self._database.write() as connection:
             found = _get_schedule(connection, schedule_id, workspace_id, lock=True)
             connection.execute(delete(schedule_firings).where(schedule_firings.c.schedule_id == found.id))

@@ -28,10 +28,9 @@ from oah.ports.store.runs.schedules import DueRun, DueSchedule, FireResult
 
 
 class FiringRepository(Repository):
-    """Repository for schedule firings."""
+    """Repository for schedule firings. Implements `FiringStore`, which documents the methods."""
 
     def firings(self, schedule_id: str, *, limit: int = 100) -> list[Firing]:
-        """List a schedule's firings, newest first."""
         statement = (
             select(schedule_firings)
             .where(schedule_firings.c.schedule_id == schedule_id)
@@ -42,7 +41,6 @@ class FiringRepository(Repository):
             return decode_readable(_firing_from_row, connection.execute(statement).mappings())
 
     def list_due_schedules(self, *, limit: int) -> tuple[datetime, list[DueSchedule]]:
-        """Return the database time and the schedules that are due, earliest first."""
         statement = (
             select(schedules)
             .where(text(FIRING), schedules.c.next_at <= now())
@@ -64,11 +62,8 @@ class FiringRepository(Repository):
         limits: SubmitLimits,
         keep: int,
     ) -> FireResult | None:
-        """Advance a schedule, submit its due run and record the firings.
-
-        A compare-and-set on `next_at` and `updated_at` guards the change: a competing leader waits for the row lock and
-        then gets None.
-        """
+        # A compare-and-set on `next_at` and `updated_at` guards the change: a competing leader waits for the row lock
+        # and then gets None.
         conditions = (
             schedules.c.id == schedule.id,
             schedules.c.next_at == schedule.next_at,
@@ -91,7 +86,7 @@ class FiringRepository(Repository):
             return FireResult(firings=firings, accepted=accepted)
 
     def trigger(self, schedule: Schedule, due: DueRun, *, limits: SubmitLimits, by: str) -> AcceptedRun:
-        """Fire a schedule manually, locking it so that a concurrent delete leaves no orphaned firing."""
+        # The schedule is locked, so that a concurrent delete leaves no orphaned firing.
         with self._transaction() as transaction:
             _lock_schedule(transaction.connection, schedule)
             result = _submit_due_run(transaction, due, limits)
@@ -104,7 +99,6 @@ class FiringRepository(Repository):
             return result
 
     def trigger_change(self, schedule: Schedule, due: DueChange, *, by: str) -> Firing:
-        """Store a change's pending firing, and record it as a manual one."""
         with self._transaction() as transaction:
             _lock_schedule(transaction.connection, schedule)
             firing = _start_change(transaction, due, FiringOutcome.TRIGGERED)

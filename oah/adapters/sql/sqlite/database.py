@@ -47,13 +47,12 @@ WHERE r.session_id = ? AND r.status IN ('running', 'waiting_tool') AND r.claim_t
 
 
 class SqliteStatements(SqliteSubmit, SqliteExecution, SqliteOutbox):
-    """Hot-path statements bound to one cursor."""
+    """Implements `Statements` on one SQLite cursor."""
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
 
     def execute_many(self, statement: Statement, batch: Sequence[Values]) -> Rows:
-        """See `Statements`."""
         rows = []
         for values in statement.combine(DIALECT, batch):
             compiled = statement.compile(DIALECT, values)

@@ -28,7 +28,6 @@ class WatchRepository(Repository):
     """Implements `WatchStore`."""
 
     def put_watch(self, watch: Watch, *, by: str) -> Watch:
-        """Store a watch, or change the options of the repository's watch of the same project."""
         key = {"workspace_id": watch.workspace_id, "name": watch.name}
         options = {
             "session": encode_template(watch.session),
@@ -62,7 +61,6 @@ class WatchRepository(Repository):
             return _watch_from_row(row)
 
     def delete_watch(self, workspace_id: WorkspaceId, name: str, *, by: str) -> Watch:
-        """Delete a watch with its threads, and return it."""
         statement = delete(watches).filter_by(workspace_id=workspace_id, name=name).returning(watches)
         with self._database.write() as connection:
             if (row := connection.execute(statement).mappings().first()) is None:
@@ -72,7 +70,6 @@ class WatchRepository(Repository):
         return _watch_from_row(row)
 
     def list_watches(self, workspace_id: WorkspaceId | None) -> list[Watch]:
-        """List the watches of one workspace or of all, by name."""
         query = select(watches).order_by(watches.c.name, watches.c.id)
         if workspace_id is not None:
             query = query.filter_by(workspace_id=workspace_id)
@@ -80,25 +77,21 @@ class WatchRepository(Repository):
             return decode_readable(_watch_from_row, connection.execute(query).mappings())
 
     def find_watch(self, watch_id: str) -> Watch | None:
-        """Return a watch, if it exists."""
         with self._database.read() as connection:
             row = connection.execute(select(watches).filter_by(id=watch_id)).mappings().first()
         return None if row is None else _watch_from_row(row)
 
     def find_by_project(self, project: str) -> Watch | None:
-        """Return the watch of a forge's repository, if it has one."""
         with self._database.read() as connection:
             row = connection.execute(select(watches).filter_by(project=project)).mappings().first()
         return None if row is None else _watch_from_row(row)
 
     def find_repository(self, workspace_id: WorkspaceId, name: str) -> Mapping[str, Any] | None:
-        """Return the fields of one stored repository, if it exists."""
         with self._database.read() as connection:
             fields = connection.scalar(_REPOSITORY, {"workspace_id": workspace_id, "name": name})
         return {"name": name, **decode_repository(fields)} if isinstance(fields, dict) and "url" in fields else None
 
     def name_items(self, watch_id: str, refs: Collection[ItemRef]) -> None:
-        """Ask for an early poll that reads these items."""
         exists = select(watches.c.id).filter_by(id=watch_id).with_for_update(read=True, key_share=True)
         with self._transaction() as transaction:
             for ref in sorted(refs) if transaction.connection.execute(exists).first() else ():
@@ -107,7 +100,7 @@ class WatchRepository(Repository):
                 )
 
     def take_named_items(self) -> list[tuple[str, ItemRef]]:
-        """Remove and return the named items. Usually there are none, so a read precedes the write."""
+        # There are usually no items, so a read precedes the write.
         with self._database.read() as connection:
             if connection.execute(select(watch_named_items).limit(1)).first() is None:
                 return []
@@ -116,19 +109,17 @@ class WatchRepository(Repository):
         return [(row.watch_id, ItemRef(ItemKind(row.kind), row.number)) for row in rows]
 
     def wake(self, watch_id: str) -> None:
-        """Ask for an early poll and survey."""
         with self._database.write() as connection:
             connection.execute(update(watches).filter_by(id=watch_id, woken=False).values(woken=True))
 
     def begin_poll(self, watch: Watch, at: datetime) -> bool:
-        """Record the start of a poll. A wake that came after the watch was read stays for the next one."""
+        # A wake that came after the watch was read stays for the next poll.
         values = {"polled_at": at, "woken": False if watch.woken else watches.c.woken}
         statement = update(watches).filter_by(id=watch.id, polled_at=watch.polled_at).values(values)
         with self._database.write() as connection:
             return bool(connection.execute(statement).rowcount)
 
     def end_poll(self, watch: Watch, cursor: datetime, error: str | None) -> None:
-        """Record the result of a poll."""
         values = {"cursor_at": cursor, "error": sanitize_optional_text(error)}
         with self._database.write() as connection:
             connection.execute(update(watches).filter_by(id=watch.id).values(values))

@@ -62,36 +62,30 @@ class ThreadRepository(Repository):
     """Implements `ThreadStore`."""
 
     def list_active_threads(self, watch: Watch) -> list[Thread]:
-        """List the threads whose sessions OAH follows."""
         with self._database.read() as connection:
             rows = connection.execute(select(watch_threads).filter_by(watch_id=watch.id, active=True))
             return decode_readable(_thread_from_row, rows)
 
     def list_working_watches(self) -> set[str]:
-        """Return the IDs of the watches with a thread that waits for its run."""
         has_run = watch_threads.c.state["run_id"].as_string().is_not(None)
         with self._database.read() as connection:
             return set(connection.scalars(select(watch_threads.c.watch_id).filter_by(active=True).where(has_run)))
 
     def list_marks(self, watch: Watch) -> dict[ItemRef, tuple[int, SessionMark | None]]:
-        """Return the version of each active thread, and the mark of its session if that exists."""
         with self._database.read() as connection:
             rows = connection.execute(_MARKS, {"watch_id": watch.id}).mappings().all()
         return {ItemRef(ItemKind(row["kind"]), row["number"]): (row["version"], _mark_from_row(row)) for row in rows}
 
     def record_outcome(self, watch: Watch, number: int, state: str) -> None:
-        """Record a pull request's state."""
         key = {"workspace_id": watch.workspace_id, "repository": watch.name, "number": number}
         record_state(self._database, key, state)
 
     def get_thread(self, watch: Watch, ref: ItemRef) -> Thread:
-        """Return a thread. One that was never saved has version 0."""
         with self._database.read() as connection:
             row = connection.execute(select(watch_threads).filter_by(**_identify(watch, ref))).first()
         return Thread(ref=ref) if row is None else _thread_from_row(row)
 
     def save_thread(self, watch: Watch, thread: Thread, tally: ReviewTally | None = None) -> Thread | None:
-        """Save a thread, and return it with its new version. A completed review is counted with it."""
         with self._transaction() as transaction:
             saved = _save(transaction, watch, thread)
             if saved is not None and tally is not None and tally.outcome == "completed":
@@ -108,7 +102,6 @@ class ThreadRepository(Repository):
         files: Sequence[Upload],
         limits: SubmitLimits,
     ) -> tuple[Thread, AcceptedRun] | None:
-        """Save a thread, a run, its files and any new session atomically."""
         with self._transaction() as transaction:
             if (saved := _save(transaction, watch, thread)) is None:
                 return None
@@ -122,7 +115,6 @@ class ThreadRepository(Repository):
             return saved, accepted
 
     def list_proposals(self, watch: Watch, *, without_agents: Collection[str]) -> list[Proposal]:
-        """List the open sessions that have checked out the repository, oldest first."""
         repository = sessions.c.options["repository"]
         is_in_change = sessions.c.options[(CHANGE, "name")].as_string().is_not(None)
         query = (

@@ -51,7 +51,7 @@ SYSTEM_ACTOR = "webhooks"
 
 
 class DeliveryRepository(Repository):
-    """Repository for webhook deliveries."""
+    """Repository for webhook deliveries. Implements `DeliveryStore`, which documents the methods."""
 
     def list_deliveries(
         self,
@@ -62,7 +62,6 @@ class DeliveryRepository(Repository):
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[WebhookDelivery]:
-        """List a webhook's deliveries, newest first. Raises `NotFound` if the webhook does not exist."""
         statement = select(*pick_columns(webhook_deliveries, COLUMNS)).where(
             webhook_deliveries.c.webhook_id == webhook_id
         )
@@ -87,7 +86,7 @@ class DeliveryRepository(Repository):
             return _get_delivery(connection, webhook_id, delivery_id)
 
     def add_test_delivery(self, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> WebhookDelivery:
-        """Queue a test delivery. Test deliveries have no session and are numbered per webhook."""
+        # Test deliveries have no session, and are numbered for each webhook.
         with self._database.write() as connection:
             webhook = _require_active(lock_webhook(connection, webhook_id, workspace_id))
             last = select(func.coalesce(func.max(webhook_deliveries.c.number), 0)).where(
@@ -113,7 +112,7 @@ class DeliveryRepository(Repository):
     def redeliver(
         self, webhook_id: str, delivery_id: str, workspace_id: WorkspaceId | None, *, by: str
     ) -> WebhookDelivery:
-        """Queue a delivery again and mark its dead letter, if any, as redriven."""
+        # The delivery's dead letter, if any, is marked as redriven.
         with self._database.read() as connection:
             read_webhook(connection, webhook_id, workspace_id)
             session_id = _get_delivery(connection, webhook_id, delivery_id).session_id
@@ -123,7 +122,7 @@ class DeliveryRepository(Repository):
             return _get_delivery(transaction.connection, webhook_id, delivery_id)
 
     def list_due_webhooks(self, *, limit: int) -> Sequence[str]:
-        """Return the IDs of active webhooks with due deliveries, using one index probe per webhook."""
+        # Each webhook costs one index probe.
         statement = (
             select(webhooks.c.id)
             .where(
@@ -140,7 +139,6 @@ class DeliveryRepository(Repository):
             return list(connection.execute(statement).scalars())
 
     def webhook_backlog(self) -> WebhookBacklog:
-        """Return the pending delivery count, the oldest one's age and the number of deactivated webhooks."""
         oldest = func.min(webhook_deliveries.c.created_at)
         off = select(func.count()).select_from(webhooks).where(webhooks.c.off_reason.is_not(None)).scalar_subquery()
         with self._database.read() as connection:
@@ -148,10 +146,8 @@ class DeliveryRepository(Repository):
         return WebhookBacklog(int(row[0]), timedelta(microseconds=max(0, row[1] or 0)), int(row[2]))
 
     def claim_deliveries(self, webhook_id: str, *, limit: int, hold: timedelta, console_url: str = "") -> DeliveryBatch:
-        """Claim due deliveries under the webhook's lock, skipping locked rows.
-
-        Usually nothing is due, so a read precedes the write transaction.
-        """
+        # Usually nothing is due, so a read precedes the write transaction. The claim locks the webhook, and skips
+        # locked deliveries.
         try:
             with self._database.read() as connection:
                 wait = _time_until_due(connection, read_webhook(connection, webhook_id, None))
@@ -195,10 +191,7 @@ class DeliveryRepository(Repository):
     def settle_deliveries(
         self, webhook_id: str, tried: Sequence[DeliveryAttemptResult], *, pause: timedelta, off_after: int
     ) -> bool:
-        """Record delivery results and return whether the webhook was deactivated.
-
-        A result is ignored if the delivery's attempt count has changed since it was claimed.
-        """
+        # A result is ignored if the delivery's attempt count has changed since it was claimed.
         dead = [
             each.claimed.id
             for each in tried

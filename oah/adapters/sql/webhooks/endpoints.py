@@ -32,7 +32,7 @@ MILLISECOND = timedelta(milliseconds=1)
 
 
 class WebhookRepository(Repository):
-    """Repository for webhook endpoints."""
+    """Repository for webhook endpoints. Implements `WebhookStore`, which documents the methods."""
 
     def create_webhook(self, webhook: NewWebhook) -> Webhook:
         """Create a webhook. Raises `NotFound` if the workspace does not exist."""
@@ -61,7 +61,6 @@ class WebhookRepository(Repository):
     def list_webhooks(
         self, workspace_id: WorkspaceId | None, *, cursor: str | None = None, limit: int = 100
     ) -> Page[Webhook]:
-        """List webhooks, newest first."""
         statement = select(*pick_columns(webhooks, COLUMNS))
         if workspace_id is not None:
             statement = statement.where(webhooks.c.workspace_id == workspace_id)
@@ -77,14 +76,12 @@ class WebhookRepository(Repository):
             )
 
     def get_webhook(self, webhook_id: str, workspace_id: WorkspaceId | None) -> Webhook:
-        """Return a webhook, or raise `NotFound`."""
         with self._database.read() as connection:
             return read_webhook(connection, webhook_id, workspace_id)
 
     def update_webhook(
         self, webhook_id: str, workspace_id: WorkspaceId | None, changes: Mapping[str, Any], *, by: str
     ) -> Webhook:
-        """Update a webhook. Reactivating it resets its failure state and makes its pending deliveries due."""
         if unknown := set(changes) - UPDATABLE_FIELDS:
             raise InvalidRequest(f"cannot update webhook fields: {', '.join(sorted(unknown))}")
         values = dict(changes)
@@ -110,7 +107,6 @@ class WebhookRepository(Repository):
             return read_webhook(connection, webhook_id, None)
 
     def delete_webhook(self, webhook_id: str, workspace_id: WorkspaceId | None, *, by: str) -> Webhook:
-        """Delete a webhook and its deliveries."""
         with self._database.write() as connection:
             found = lock_webhook(connection, webhook_id, workspace_id)
             connection.execute(delete(webhooks).where(webhooks.c.id == webhook_id))

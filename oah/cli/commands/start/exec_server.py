@@ -174,24 +174,21 @@ class ExecServer(ABC):
 
 
 class OtherServer(ExecServer):
-    """A server that this user has not started here. Its workers get nothing from the user's environment."""
+    """An `ExecServer` that this user has not started here. Its workers get nothing from the user's environment."""
 
     def __init__(self, client: Client, agents: InstalledAgents, url: str) -> None:
         super().__init__(client, agents, name=url, local=is_local(url))
 
     def takes_callers_keys(self) -> bool:
-        """See `ExecServer`."""
         return False
 
     def create_session(self, agent: str, spec: Spec, defaults: Spec) -> documents.Session:
-        """See `ExecServer`."""
         return self.client.create_session(**spec)
 
     def admit(self, session: documents.Session, *, named: bool) -> None:
         """Accept any session, because none gets the user's keys."""
 
     def serve(self, session: documents.Session) -> Service:
-        """See `ExecServer`."""
         return self._serve_without_keys(session)
 
     def detach(self, session: documents.Session) -> None:
@@ -199,14 +196,14 @@ class OtherServer(ExecServer):
 
 
 class _UsersServer(ExecServer):
-    """A server on the user's own data directory, which records the sessions that get their keys."""
+    """An `ExecServer` on the user's own data directory. It records which sessions get the user's keys."""
 
     def __init__(self, client: Client, agents: InstalledAgents, *, local: bool) -> None:
         super().__init__(client, agents, name=str(agents.data_dir), local=local)
         self._records = ExecRecords(agents.data_dir)
 
     def admit(self, session: documents.Session, *, named: bool) -> None:
-        """See `ExecServer`. A session in a private pool expects the user's keys, but anybody can create one."""
+        # A session in a private pool expects the user's keys, but anybody can create one.
         if not _has_own_pool(session):
             return
         if named:
@@ -218,7 +215,6 @@ class _UsersServer(ExecServer):
             )
 
     def choose_environment(self, session: documents.Session, options: ExecOptions, *, is_new: bool) -> None:
-        """See `ExecServer`."""
         profile = find_profile(self._data_dir, session["agent"])
         if profile is None or not self._records.has(session["id"]):
             super().choose_environment(session, options, is_new=is_new)
@@ -232,7 +228,7 @@ class _UsersServer(ExecServer):
             print_once(self._data_dir, notice)
 
     def use_own_permissions(self, session: documents.Session) -> str | None:
-        """See `ExecServer`. The worker checks the deny rules again for each run."""
+        # The worker checks the deny rules again for each run.
         profile = find_profile(self._data_dir, session["agent"])
         if profile is None or not self._records.has(session["id"]):
             return super().use_own_permissions(session)
@@ -250,12 +246,10 @@ class _UsersServer(ExecServer):
         return None
 
     def has_unstored_owner(self, session: documents.Session) -> bool:
-        """See `ExecServer`."""
         choice = self._records.get_environment(session["id"])
         return bool(choice.owner) and not choice.is_owner_stored
 
     def forget_owner(self, session: documents.Session) -> None:
-        """See `ExecServer`."""
         if (choice := self._records.get_environment(session["id"])).owner:
             self._records.set_environment(session["id"], replace(choice, owner=""))
 
@@ -263,7 +257,6 @@ class _UsersServer(ExecServer):
         self._records.mark_attended(session["id"])
 
     def mark_typed(self, run_id: str) -> None:
-        """See `ExecServer`."""
         self._records.mark_typed(run_id)
 
     def _create_with_keys(self, caller: CallerEnvironment, spec: Spec, defaults: Spec) -> documents.Session:
@@ -274,7 +267,7 @@ class _UsersServer(ExecServer):
 
 
 class PrivateServer(_UsersServer):
-    """The server that `oah exec` has started. Each session gets a pool of its own."""
+    """The `ExecServer` that `oah exec` has started. Each session gets a pool of its own."""
 
     shared = False
 
@@ -283,11 +276,9 @@ class PrivateServer(_UsersServer):
         self._host = host
 
     def takes_callers_keys(self) -> bool:
-        """See `ExecServer`."""
         return True
 
     def create_session(self, agent: str, spec: Spec, defaults: Spec) -> documents.Session:
-        """See `ExecServer`."""
         profiles = {name: find_profile(self._data_dir, name) for name in (agent, *spec.get("delegate_to", ()))}
         for name, profile in profiles.items():
             if profile and (fault := self._agents.find_fault(profile)):
@@ -295,25 +286,27 @@ class PrivateServer(_UsersServer):
         return self._create_with_keys(CallerEnvironment(agent, profiles[agent]), _add_own_pool(spec), defaults)
 
     def serve(self, session: documents.Session) -> Service:
-        """See `ExecServer`."""
         self._host.serve(build_handover(session, self._data_dir))
         if not self._records.has(session["id"]):
             return self._serve_without_keys(session)
         return Service(has_keys=True, keeps_agent=self._host.link.stays and _has_own_pool(session))
 
     def detach(self, session: documents.Session) -> None:
-        """See `ExecServer`."""
         self._host.detach(session["id"])
 
     def resume(self, session: documents.Session) -> None:
-        """See `ExecServer`. A session that is being served keeps its keys, which this shell may not have."""
+        # A session that is being served keeps its keys, which this shell may not have.
         if session["id"] not in self._host.link.sessions:
             self.serve(session)
         self.detach(session)
 
 
 class OwnServer(_UsersServer):
-    """The user's own `oah up`. It has no `link` in releases up to 0.3.0, or on a file system without sockets."""
+    """The `ExecServer` for the user's own `oah up`.
+
+    `link` is the connection to its supervisor. It is None for releases up to 0.3.0, and on a file system without
+    sockets.
+    """
 
     def __init__(
         self, client: Client, agents: InstalledAgents, link: SupervisorLink | None, cleanup: ExitStack, *, local: bool
@@ -323,7 +316,7 @@ class OwnServer(_UsersServer):
         self._cleanup = cleanup
 
     def takes_callers_keys(self) -> bool:
-        """See `ExecServer`. A worker on another machine could not ask for the keys."""
+        # A worker on another machine could not ask for the keys.
         if self._link is None or not self._link.has_workers:
             return False
         if read_published_settings(self._data_dir).get("redis_url"):  # It is embedded.
@@ -331,7 +324,7 @@ class OwnServer(_UsersServer):
         return all(each["host"] == socket.gethostname() for each in self.client.workers() if each["pool"] == "default")
 
     def create_session(self, agent: str, spec: Spec, defaults: Spec) -> documents.Session:
-        """See `ExecServer`. Only an agent that uses a provider gets the user's keys, and not if a pool was chosen."""
+        # Only an agent that uses a provider gets the user's keys, and not if a pool was chosen.
         profile = find_profile(self._data_dir, agent) if self.takes_callers_keys() else None
         if profile is None or not profile.provider_env or spec.get("pool") or defaults.get("pool"):
             return self.client.create_session(**spec)
@@ -346,7 +339,7 @@ class OwnServer(_UsersServer):
         return all(any(path.is_relative_to(each.resolve()) for each in allowed) for path in needed)
 
     def serve(self, session: documents.Session) -> Service:
-        """See `ExecServer`. Without a link, a private server on the same data provides a private pool's worker."""
+        # Without a link, a private server on the same data provides a private pool's worker.
         if not self._records.has(session["id"]) or not (self._link or _has_own_pool(session)):
             return self._serve_without_keys(session)
         if self._link is None:
@@ -356,7 +349,6 @@ class OwnServer(_UsersServer):
         return Service(has_keys=True, keeps_agent=True)
 
     def detach(self, session: documents.Session) -> None:
-        """See `ExecServer`."""
         if self._link is None and _has_own_pool(session):
             raise Unavailable("this `oah up` cannot take over the session's worker", hint="restart `oah up`")
 

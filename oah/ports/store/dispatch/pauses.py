@@ -43,7 +43,7 @@ class PauseStore(Protocol):
         ...
 
     def set_cap(self, group: Group, max_active_runs: int, *, by: str) -> Cap:
-        """Set a profile cap or the global cap. Raises InvalidRequest."""
+        """Set a profile cap or the global cap. Setting the same value again has no effect. Raises InvalidRequest."""
         ...
 
     def drop_cap(self, group: Group, *, by: str) -> bool:

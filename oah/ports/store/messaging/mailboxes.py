@@ -327,7 +327,7 @@ class QueueGroupStore(Protocol):
         ...
 
     def extend_leases(self, holder: str, *, lease: timedelta) -> int:
-        """Extend all leases of a queue-group member."""
+        """Extend the unexpired leases of a queue-group member, and return their number."""
         ...
 
     def release_holder(self, holder: str) -> list[tuple[MailboxId, int]]:

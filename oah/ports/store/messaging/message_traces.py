@@ -72,5 +72,8 @@ class MessageTraceStore(Protocol):
     """Searches all records that refer to a message. Intended for interactive diagnosis, not polling."""
 
     def trace_message(self, message_id: MessageId, workspace_id: WorkspaceId | None) -> MessageTrace:
-        """Return a message's history. Raises NotFound `message_not_found` if no record of it remains."""
+        """Return a message's delivery state, dead letters and events.
+
+        Raises NotFound `message_not_found` if no record of it remains, or if it belongs to another workspace.
+        """
         ...

@@ -65,7 +65,7 @@ class UsageStore(Protocol):
         ...
 
     def set_budget(self, workspace_id: WorkspaceId, budget: Budget | None, *, by: str) -> BudgetStatus | None:
-        """Replace or remove the budget. Usage from earlier in the period counts towards it."""
+        """Replace or remove the budget, with an audit entry. Usage from earlier in the period counts towards it."""
         ...
 
     def record_usage(self, fence: RunFence, total: Usage, model: str = "") -> None:
