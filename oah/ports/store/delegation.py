@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Protocol
 
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
@@ -92,11 +93,22 @@ class DelegationStore(Protocol):
 class MessageWaitStore(Protocol):
     """Lets a lead or a child wait for messages."""
 
-    def poll(self, fence: RunFence, call: str, *, after_turn: bool = False) -> WaitEnd | Pending:
+    def poll(
+        self, fence: RunFence, call: str, *, after_turn: bool = False, limit: timedelta | None = None
+    ) -> WaitEnd | Pending:
         """Advance a wait. The run lends out its slot meanwhile, and has it back when the wait ends.
 
-        A repeated `call` gets the same messages. A child does not wait `after_turn`. Raises Conflict `attempt_over`.
+        A repeated `call` gets the same messages, and its `limit` counts from its first poll. A child does not wait
+        `after_turn`. Raises Conflict `attempt_over`.
         """
+        ...
+
+    def list_unexplained(self, lead: SessionId) -> dict[str, Run]:
+        """Return each child's first queued run by the child's name, unless `report_hold` has been called for it."""
+        ...
+
+    def report_hold(self, fence: RunFence, run_id: RunId, description: str) -> None:
+        """Queue a notice for the lead about a child's run, once. Raises Conflict `attempt_over`."""
         ...
 
     def has_loop(self, lead: Session, run_id: RunId) -> bool:

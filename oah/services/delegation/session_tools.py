@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import timedelta
 from typing import Any, assert_never
 
 from oah.core.dialogue.input.message_format import format_agent_messages
@@ -24,11 +25,12 @@ from oah.core.policy.delegation import texts
 from oah.core.policy.delegation.child_fields import derive_delegate
 from oah.core.policy.delegation.inheritance import follow_lead
 from oah.core.policy.delegation.tools import Offer, offer_to_child, offer_to_lead
-from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait
+from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait, TimeIsUp, parse_limit
 from oah.core.policy.sessions.settings import find_level
 from oah.core.specs.run import RunSpec
 from oah.errors import Conflict, Forbidden
 from oah.ports.store.delegation import Pending
+from oah.services.delegation.holds import HoldReporter
 from oah.services.delegation.tools import Tools, ToolServices
 from oah.services.runs import sessions
 from oah.services.runs.children import ParentScope
@@ -46,6 +48,8 @@ class SessionTools(Tools):
         self._scope = scope
         self._own = scope.own
         self._fence = fence
+        self._holds = HoldReporter(services.store, services.broker, services.clock, fence)
+        self._limit: timedelta | None = None
         self._is_lead = lead == scope.own.id
 
     @property
@@ -131,11 +135,17 @@ class SessionTools(Tools):
         everyone = {LEAD: SessionId(self._lead), **super()._list_recipients()}
         return {name: session_id for name, session_id in everyone.items() if session_id != self._own.id}
 
+    def _wait_for(self, name: str | None = None, page: str | None = None, seconds: str | None = None) -> str | Pending:
+        self._limit = None if seconds is None else parse_limit(seconds)
+        return super()._wait_for(name, page)
+
     def _wait(self, child: Child | None) -> str | Pending:
         # An unreported result arrives as a message, which also ends a wait that this call has begun.
         if child and child.run and child.state is ChildState.IDLE and self._store.delegation.is_reported(child.run):
             return self._describe_again(child.name, child.run)
-        match end := self._store.message_waits.poll(self._fence, self._call):
+        if self._is_lead:
+            self._holds.report()
+        match end := self._store.message_waits.poll(self._fence, self._call, limit=self._limit):
             case Pending():
                 return end
             case News():
@@ -144,6 +154,8 @@ class SessionTools(Tools):
                 raise Conflict(texts.describe_deadlock(end), code="delegation_deadlock")
             case NothingToAwait():
                 return texts.NO_WORK if self._is_lead else "No message can arrive now. End your turn."
+            case TimeIsUp():
+                return texts.TIME_IS_UP
             case _:
                 assert_never(end)
 

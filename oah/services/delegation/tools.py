@@ -28,6 +28,7 @@ from oah.ports.store.delegation import Pending
 from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, OutgoingMessage
 from oah.ports.store.protocol import Store
 from oah.ports.store.sessions.children import ParentAttempt
+from oah.services.delegation.holds import explain_queued
 from oah.services.messaging.mailboxes import MailboxService
 from oah.services.runs import cancel, submit
 from oah.services.runs.submitter import RunSubmitter
@@ -139,7 +140,12 @@ class Tools(ABC):
 
     def _list(self) -> str | Pending:
         sees_files = self._sender.session_id is not None
-        lines = (texts.describe_child(child, sees_files=sees_files) for child in self._list_children())
+        children = self._list_children()
+        reasons = explain_queued(self._store, self._services.broker, [each.run for each in children if each.run])
+        lines = (
+            texts.describe_child(each, sees_files=sees_files, reason=reasons.get(each.run.id) if each.run else None)
+            for each in children
+        )
         return "\n".join(lines) or "There are no children yet."
 
     def _wait_for(self, name: str | None = None, page: str | None = None) -> str | Pending:

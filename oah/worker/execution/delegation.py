@@ -20,20 +20,21 @@ from oah.core.model.sessions.delegation import MAX_MESSAGES, Child, Delivery, Me
 from oah.core.model.sessions.session import Session
 from oah.core.policy.delegation import texts
 from oah.core.policy.delegation.merges import EditLimits, is_withheld
-from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait, WaitEnd
+from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait, TimeIsUp, WaitEnd
 from oah.core.policy.delegation.workplace import list_shared_environments
 from oah.core.policy.runs.auto_answer import Rules
 from oah.core.policy.sessions.path_rules import Original, anchor_in_copy
 from oah.errors import AgentError, Conflict, LeaseError, OahError, RequestError, Unavailable
 from oah.ports.agent import TurnStatus
 from oah.ports.broker.protocol import Broker
-from oah.ports.clock import Ids
+from oah.ports.clock import Clock, Ids
 from oah.ports.file_exchange import OpenExchange
 from oah.ports.store.delegation import DelegationStore, Pending
 from oah.ports.store.fleet.commands import WorkerCommand
 from oah.ports.store.protocol import RunStore
 from oah.ports.telemetry import Telemetry
 from oah.ports.workdir import LocalDirectories
+from oah.services.delegation.holds import HoldReporter
 from oah.worker.context import ProfileRules
 from oah.worker.execution.agent_launcher import NO_PROJECT
 from oah.worker.execution.endings import StepFailed
@@ -53,6 +54,7 @@ class DelegationServices:
     store: DelegationStore
     runs: RunStore
     broker: Broker
+    clock: Clock
     ids: Ids
     exchanges: OpenExchange
     directories: LocalDirectories
@@ -80,6 +82,9 @@ class AttemptDelegation:
         self._run = control.assignment.started.run
         self._exchange = services.exchanges(files.session, self._run, files.home)
         self._has_ended = False
+        self._holds = None
+        if read_delegated(files.session) is None:
+            self._holds = HoldReporter(control.store, services.broker, services.clock, control.assignment.fence)
         self._briefing = ""
         self._first_turn: Turn | None = None
         self.project = NO_PROJECT
@@ -236,6 +241,7 @@ class AttemptDelegation:
             if isinstance(end, Deadlock) and end == previous:
                 message = f"the lead has finished, but these children wait for its message: {', '.join(end.names)}"
                 raise StepFailed(TurnStatus.FAILED, "delegation_deadlock", message)
+            assert not isinstance(end, TimeIsUp)  # this wait has no limit
             text = (
                 format_agent_messages(end.messages)
                 if isinstance(end, News)
@@ -259,6 +265,8 @@ class AttemptDelegation:
 
     def _poll(self, call: str) -> WaitEnd | Pending:
         try:
+            if self._holds is not None:
+                self._holds.report()
             end = self._control.store.message_waits.poll(self._control.assignment.fence, call, after_turn=True)
         except Conflict as error:
             raise LeaseError(error.message) from error

@@ -110,6 +110,7 @@ class AttemptExecutor:
                 store=store.delegation,
                 runs=store.runs,
                 broker=context.broker,
+                clock=context.clock,
                 ids=context.ids,
                 exchanges=context.exchanges,
                 directories=context.directories,

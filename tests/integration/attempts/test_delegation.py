@@ -8,6 +8,7 @@ import pytest
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.client import Client as OahClient
 from oah.core.model.sessions.delegation import MAX_MESSAGES
+from oah.core.policy.delegation.texts import TIME_IS_UP
 from oah.errors import Forbidden
 from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
 from oah.services.runs.cancel import CancelChildren
@@ -149,6 +150,11 @@ def test_waiting_lead_continues_after_a_lost_worker(site):
     site.client.pause_session("ses_2")
     lead("delegate", name="parser", task="Go on.")
     lead.end("Started.")
+    lead = Player(site)
+    assert "parser cannot start (session_held): session held: " in lead.turn.text
+    assert "queued (session held: " in lead("list")
+    assert lead("wait", seconds=1) == TIME_IS_UP
+    lead.end("Still waiting.")
     site.await_status(lead.run, "waiting_tool")
     eventually(lambda: site.store.sessions.get_session(site.session, None).home.snapshot)
     site.worker.lose_leases()

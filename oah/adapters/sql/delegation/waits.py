@@ -7,11 +7,12 @@ letter into a notice. Delivered messages are acknowledged when their attempt end
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import timedelta
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, exists, func, insert, literal, select, text, update
 
-from oah.adapters.sql.columns import now
+from oah.adapters.sql.columns import MICROSECOND, age_us, now
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.delegation.children import require_fenced_run, take_results
 from oah.adapters.sql.delegation.queries import (
@@ -33,23 +34,27 @@ from oah.adapters.sql.messaging.agent_transitions import (
 from oah.adapters.sql.messaging.relations import COVERED_BY, HELD, find_session, select_message_counts
 from oah.adapters.sql.messaging.rows import decode_sender
 from oah.adapters.sql.messaging.wakes import LIVE, new_id, reload_session
+from oah.adapters.sql.runs.runs import load_runs
 from oah.adapters.sql.runs.steps import answer_child_wait, begin_wait
 from oah.adapters.sql.schema.delegation import delegations
 from oah.adapters.sql.schema.messaging import agent_messages, mailboxes, messages
-from oah.adapters.sql.schema.runs import ELIGIBLE, runs
-from oah.core.model.ids import RunId
+from oah.adapters.sql.schema.runs import ELIGIBLE, QUEUED, run_steps, runs, sessions
+from oah.core.model.ids import RunId, SessionId
 from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.messaging.message import AgentMessage, MessageMode, MessageState
-from oah.core.model.runs.run import RunStatus
+from oah.core.model.runs.run import Run, RunStatus
 from oah.core.model.runs.step import MESSAGE_WAIT
 from oah.core.model.sessions.delegation import MAX_MESSAGES, SYSTEM, ChildState, read_delegated
 from oah.core.model.sessions.session import Session
-from oah.core.policy.delegation.waits import News, NothingToAwait, WaitEnd, end_leads_wait
+from oah.core.policy.delegation.waits import News, NothingToAwait, TimeIsUp, WaitEnd, end_leads_wait
 from oah.ports.store.delegation import Pending
 from oah.ports.store.types import RunFence
 
 _mail = agent_messages.c
 _NOTICE_PREFIX = "msg_of_"
+_HOLD_PREFIX = "held_"
+_CALL = "call"
+"""In the step of a wait with a limit, this identifies the call that began it."""
 _MAILBOX_CAPACITY = 256
 _BATCH_BYTES = 20_000
 """No further message joins a result of this size, because programs cut long results."""
@@ -58,14 +63,19 @@ _BATCH_BYTES = 20_000
 class MessageWaitRepository(Repository):
     """Implementation of `MessageWaitStore`."""
 
-    def poll(self, fence: RunFence, call: str, *, after_turn: bool = False) -> WaitEnd | Pending:
+    def poll(
+        self, fence: RunFence, call: str, *, after_turn: bool = False, limit: timedelta | None = None
+    ) -> WaitEnd | Pending:
         """See `MessageWaitStore`. A wait that goes on only reads."""
         unread = (_mail.session_id == fence.session_id) & (IS_UNDELIVERED if after_turn else MAY_BE_UNREAD)
         with self._database.read() as connection:
             status = connection.scalar(select(runs.c.status).filter_by(id=fence.run_id, attempt=fence.attempt))
             session = find_session(connection, fence.session_id) if status == RunStatus.WAITING_TOOL else None
+            is_overdue = limit is not None and _has_waited(connection, fence, call, limit)
             if session and not (
-                _find_end(connection, session, after_turn=after_turn) or _has_news(connection, session, unread)
+                is_overdue
+                or _find_end(connection, session, after_turn=after_turn)
+                or _has_news(connection, session, unread)
             ):
                 return Pending()
         with self._transaction([fence.session_id]) as transaction:
@@ -78,9 +88,33 @@ class MessageWaitRepository(Repository):
             end = _find_end(transaction.connection, session, after_turn=after_turn)
             if delivered := _deliver(transaction, session, fence, f"{WAIT_DELIVERY}{call}", unread):
                 return News(delivered)
-            if end is None:
-                begin_wait(transaction, run, "other agents", {"children": True, MESSAGE_WAIT: True}, by=NOTICE_SENDER)
-            return end or Pending(run.worker_id)
+            if end is not None or is_overdue:
+                return end or TimeIsUp()
+            data = {"children": True, MESSAGE_WAIT: True, **({} if limit is None else {_CALL: call})}
+            begin_wait(transaction, run, "other agents", data, by=NOTICE_SENDER)
+            return Pending(run.worker_id)
+
+    def list_unexplained(self, lead: SessionId) -> dict[str, Run]:
+        """See `MessageWaitStore`."""
+        workspace_id = select(sessions.c.workspace_id).filter_by(id=lead).scalar_subquery()
+        has_notice = exists().where(_mail.message_id == literal(_NOTICE_PREFIX + _HOLD_PREFIX) + runs.c.id)
+        queued = (
+            select(delegations.c.name, runs.c.id, has_notice.label("has_notice"))
+            .join(runs, runs.c.session_id == delegations.c.session_id)
+            .where(delegations.c.lead == lead, delegations.c.workspace_id == workspace_id, text(QUEUED))
+        )
+        with self._database.read() as connection:
+            first = {row.name: row for row in connection.execute(queued.order_by(runs.c.position.desc()))}
+            names = {row.id: name for name, row in first.items() if not row.has_notice}
+            return {names[run.id]: run for run in load_runs(connection, runs.c.id.in_(names))} if names else {}
+
+    def report_hold(self, fence: RunFence, run_id: RunId, description: str) -> None:
+        """See `MessageWaitStore`."""
+        key = _HOLD_PREFIX + run_id
+        with self._transaction([fence.session_id]) as transaction:
+            require_fenced_run(transaction, fence)
+            if not transaction.connection.scalar(select(exists().where(_mail.message_id == _NOTICE_PREFIX + key))):
+                _add_notice(transaction, reload_session(transaction, fence.session_id), key, description)
 
     def has_loop(self, lead: Session, run_id: RunId) -> bool:
         """See `MessageWaitStore`."""
@@ -100,6 +134,12 @@ def _find_end(connection: Connection, session: Session, *, after_turn: bool) -> 
     has_next_task = exists().where(runs.c.session_id == session.id, text(ELIGIBLE))
     has_lead = exists().where(runs.c.session_id == delegated["lead"], runs.c.status.in_(LIVE))
     return NothingToAwait() if after_turn or connection.scalar(select(has_next_task | ~has_lead)) else None
+
+
+def _has_waited(connection: Connection, fence: RunFence, call: str, limit: timedelta) -> bool:
+    steps = select(run_steps.c.number).filter_by(run_id=fence.run_id, attempt=fence.attempt)
+    old = steps.where(run_steps.c.data[_CALL].as_string() == call, age_us(run_steps.c.at) >= limit // MICROSECOND)
+    return connection.execute(old.limit(1)).first() is not None
 
 
 def _has_news(connection: Connection, session: Session, unread: ColumnElement[bool]) -> bool:

@@ -9,9 +9,11 @@ from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run, RunKind, RunStatus, StopReason
 from oah.core.model.sessions.delegation import Child, ChildState, Delivery, Merge, SharedFiles
 from oah.core.policy.delegation.waits import Deadlock
+from oah.core.policy.monitoring.wait_reasons import WaitReason
 from oah.errors import InvalidRequest
 
 NO_WORK = "No child is working, and no message is pending."
+TIME_IS_UP = "No news in that time, and a child is still at work. Use list, wait again, or stop it."
 _MAX_REPLY_CHARACTERS = 20_000
 _MAX_PATCH_BYTES = 10_000
 _MAX_PATHS = 50
@@ -95,11 +97,17 @@ def describe_deadlock(deadlock: Deadlock) -> str:
     return f"Nobody is working, and these children wait for a message: {names}. Use send to answer or dismiss them."
 
 
-def describe_child(child: Child, *, sees_files: bool) -> str:
+def describe_hold(name: str, reason: WaitReason) -> str:
+    """Tell a lead why a child does not start."""
+    advice = "Your run stays open until it has worked. To continue without it, use stop."
+    return f"{name} cannot start ({reason.code}): {reason.message}. {advice}"
+
+
+def describe_child(child: Child, *, sees_files: bool, reason: WaitReason | None = None) -> str:
     """Describe a child in one line. Only if OAH `sees_files` of the lead does it know what is applied."""
     state = _STATES.get(child.state, child.state.value)
     if child.run is not None and (child.state is ChildState.IDLE or child.run.status is RunStatus.QUEUED):
-        state = child.run.status.value
+        state = child.run.status.value + (f" ({reason.message})" if reason else "")
     parts = [f"{child.name} ({child.session.lane.profile}): {state}"]
     if child.change is not None:
         parts.append(_describe_change(child.change))

@@ -12,6 +12,8 @@ from oah.core.options import Permissions
 from oah.errors import InvalidRequest
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
+_NUMBERS = ("page", "seconds")
+"""Models often send these as numbers, despite the schema."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,7 @@ class Tool:
     def parse(self, arguments: Mapping[str, Any]) -> dict[str, str]:
         """Return the arguments that are set. Raises InvalidRequest."""
         given = {name: value for name, value in arguments.items() if value not in (None, "")}
+        given |= {name: str(given[name]) for name in _NUMBERS if isinstance(given.get(name), int)}
         known = (*self.required, *self.optional)
         for name in dict.fromkeys((*given, *self.required)):
             if name not in known:
@@ -69,14 +72,17 @@ def offer_to_lead(agents: Sequence[str]) -> Offer:
         "Start a child on a copy of your checkout, and return at once. It sees only the task, not your conversation. "
         "name: a-z, 0-9, -, _. A known name continues that child, on your current files plus its unapplied work."
     )
-    lead_wait = "Wait for the next result or question of any child. Waiting is free. name: read a result again."
+    lead_wait = (
+        "Wait for the next result or question of any child. Waiting is free. name: read a result again. "
+        "seconds: a time limit."
+    )
     return Offer(
         "You can lead other agents. Prefer them to subagents for another program or for parallel edits. "
         "Delegate, wait until each child has finished, then apply its change.",
         (
             Tool("delegate", delegate, ("name", "task"), ("agent",), {"agent": agents}),
             _SEND,
-            Tool("wait", lead_wait, (), _REREAD),
+            Tool("wait", lead_wait, (), (*_REREAD, "seconds")),
             _LIST,
             Tool("apply", "Merge a finished child's change into your files, and name any conflicts.", ("name",)),
             _STOP,

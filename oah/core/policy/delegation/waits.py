@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 
 from oah.core.model.messaging.message import AgentMessage
 from oah.core.model.sessions.delegation import ChildState
+from oah.core.policy.monitoring.wait_reasons import WaitCode, WaitReason
+from oah.errors import InvalidRequest
+
+_MAX_WAIT_SECONDS = 86_400
+_WORKER_GRACE = timedelta(minutes=1)
+"""A worker that restarts is back within this time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +36,28 @@ class Deadlock:
     names: tuple[str, ...]
 
 
-WaitEnd = News | NothingToAwait | Deadlock
+@dataclass(frozen=True, slots=True)
+class TimeIsUp:
+    """The wait has reached the limit that its agent chose."""
+
+
+WaitEnd = News | NothingToAwait | Deadlock | TimeIsUp
+
+
+def parse_limit(seconds: str) -> timedelta:
+    """Return the limit of a wait. Raises InvalidRequest."""
+    if not (re.fullmatch(r"[0-9]{1,5}", seconds) and 1 <= int(seconds) <= _MAX_WAIT_SECONDS):
+        raise InvalidRequest(f"'seconds' must be a whole number from 1 to {_MAX_WAIT_SECONDS}")
+    return timedelta(seconds=int(seconds))
+
+
+def is_held(reason: WaitReason, *, waited: timedelta) -> bool:
+    """Return whether a queued run needs more than a free slot or a short delay, so that its lead should hear of it."""
+    if reason.code is WaitCode.NO_WORKER:
+        return waited >= _WORKER_GRACE and not reason.data.get("new_workers", {}).get("can_start")
+    if reason.code is WaitCode.SESSION_HELD:
+        return reason.data["until"] is None
+    return reason.code in (WaitCode.CIRCUIT_OPEN, WaitCode.PAUSED, WaitCode.BUDGET_EXHAUSTED)
 
 
 def end_leads_wait(children: Mapping[str, ChildState]) -> NothingToAwait | Deadlock | None:

@@ -8,13 +8,14 @@ import pytest
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
+from oah.core.model.dispatch.group import Group, GroupKind
 from oah.core.model.runs.report import DiffSummary, RunReport
 from oah.core.model.runs.run import Outcome, RunStatus
 from oah.core.policy.access.admission import Rules
-from oah.core.policy.delegation.texts import NO_WORK
+from oah.core.policy.delegation.texts import NO_WORK, TIME_IS_UP
 from oah.core.policy.delegation.workplace import find_base
 from oah.core.policy.runs.children import ChildBounds
-from oah.errors import Conflict, Forbidden, NotFound
+from oah.errors import Conflict, Forbidden, NotFound, Unavailable
 from oah.ports.store.delegation import Pending
 from oah.ports.store.protocol import RecoveryAction, Settlement
 from oah.ports.telemetry import NullTelemetry
@@ -94,7 +95,7 @@ class Team:
 
 
 def build_services(driver):
-    ports = {"store": driver.store, "broker": Scripted(notify_workers=[None])}
+    ports = {"store": driver.store, "broker": Scripted(notify_workers=[None], check=[Unavailable("down")])}
     submitter = RunSubmitter(
         **ports, telemetry=NullTelemetry(), epoch=None, commit=lambda runs: driver.send(*runs), watch_events=None
     )
@@ -149,6 +150,21 @@ def test_applied_change_lapses_when_a_later_task_has_started_from_newer_files(te
     child = team.read_child()
     assert (child.has_unapplied_change, find_base(child)) == (False, {"tree": "tree0", "blob": "blob0"})
     assert len(child.session.options["delegated"]["earlier"]) == 10
+
+
+def test_lead_hears_once_of_a_held_child_and_can_limit_its_wait(team):
+    team.store.pauses.pause_group(Group(GroupKind.WORKSPACE, "default"), by="admin", reason="upgrade")
+    assert "parser cannot start (paused): " in team.call("wait")
+    team.store.pauses.resume_group(Group(GroupKind.WORKSPACE, "default"), by="admin")
+    team.store.message_waits.report_hold(fence_of(team.lead), team.read_child().run.id, "A repeat.")
+    wait = partial(team.call, "wait", key="limited", seconds="3600")
+    assert [wait(), wait()] == [Pending("w.1"), Pending()]
+    age(team.driver, DAY, "run_steps.at")
+    assert wait() == Pending("w.1")
+    [step] = team.store.steps.get_open_waits(["root"]).values()
+    team.store.questions.resume_answered("w.1", [(fence_of(team.lead), step.number)])
+    assert [wait(), wait()] == [TIME_IS_UP] * 2
+    assert team.call("wait", seconds="3600") == Pending("w.1")
 
 
 @one_dialect

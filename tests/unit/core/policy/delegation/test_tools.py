@@ -1,6 +1,7 @@
 """The tools' definitions, and the rules for waits and merges."""
 
 import json
+from datetime import timedelta
 
 import pytest
 
@@ -11,7 +12,8 @@ from oah.core.model.runs.run import RunKind, RunStatus, StopReason
 from oah.core.model.sessions.delegation import Child, ChildState
 from oah.core.policy.delegation.texts import describe_patch, describe_result, is_worth_reporting, select_page
 from oah.core.policy.delegation.tools import OFFER_TO_KEY, offer_to_lead, require_name
-from oah.core.policy.delegation.waits import Deadlock, NothingToAwait, end_leads_wait
+from oah.core.policy.delegation.waits import Deadlock, NothingToAwait, end_leads_wait, is_held, parse_limit
+from oah.core.policy.monitoring.wait_reasons import WaitCode, WaitReason
 from oah.errors import InvalidRequest
 from tests.support.samples.breakers import session_value
 from tests.support.samples.run_values import run_value
@@ -57,6 +59,30 @@ def test_reserved_and_malformed_names_are_refused(name):
 )
 def test_lead_waits_while_a_child_can_make_progress(states, end):
     assert end_leads_wait({each: ChildState(each) for each in states.split()}) == end
+
+
+@pytest.mark.parametrize(
+    ("code", "data", "minutes", "expected"),
+    [
+        ("circuit_open", {}, 0, True),
+        ("paused", {}, 0, True),
+        ("budget_exhausted", {}, 0, True),
+        ("session_held", {"until": None}, 0, True),
+        ("session_held", {"until": "soon"}, 9, False),
+        ("no_worker", {}, 0, False),
+        ("no_worker", {}, 1, True),
+        ("no_worker", {"new_workers": {"can_start": True}}, 9, False),
+        ("no_free_slot", {}, 9, False),
+    ],
+)
+def test_lead_hears_of_a_child_that_needs_more_than_a_slot(code, data, minutes, expected):
+    assert is_held(WaitReason(WaitCode(code), "", data), waited=timedelta(minutes=minutes)) is expected
+
+
+@pytest.mark.parametrize("seconds", ["0", "-1", "1.5", "86401", "soon", "\u0661", "9" * 5000])
+def test_bad_limit_of_a_wait_is_explained(seconds):
+    with pytest.raises(InvalidRequest, match="from 1 to 86400"):
+        parse_limit(seconds)
 
 
 @pytest.mark.parametrize(
