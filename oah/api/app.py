@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from anyio.to_thread import current_default_thread_limiter
 from fastapi import FastAPI
 
 from oah.api import problems
@@ -17,6 +18,7 @@ from oah.api.middleware.metrics import MetricsMiddleware
 from oah.api.middleware.short_ids import ShortIds
 from oah.api.middleware.warnings import UnknownParameterWarnings
 from oah.api.state import ApiState
+from oah.core.policy.access.allowance import REQUEST_THREADS
 
 
 def create_app(context: ApiContext) -> FastAPI:
@@ -25,6 +27,7 @@ def create_app(context: ApiContext) -> FastAPI:
 
     @asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:
+        current_default_thread_limiter().total_tokens = REQUEST_THREADS
         state.streams.attach(asyncio.get_running_loop())
         state.fanouts.attach(asyncio.get_running_loop())
         state.mailbox_notifier.attach(asyncio.get_running_loop())

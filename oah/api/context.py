@@ -75,6 +75,8 @@ class ApiContext:
     limits: SubmitLimits = field(default_factory=SubmitLimits)
     body_bytes: int = 8 * 1024 * 1024
     batch_runs: int = 1_000
+    open_files: int = 65_536
+    """The process's limit on descriptors."""
     ready: Mapping[str, Callable[[], None]] = field(default_factory=dict)
     local_workers: Callable[[], frozenset[WorkerId]] = frozenset
     jobs: JobQueue = field(default_factory=NullJobQueue)

@@ -15,6 +15,7 @@ from pydantic import BaseModel, ValidationError
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
+from oah.api.allowance import AllowanceRefusal
 from oah.core import documents
 from oah.core.specs.bounded import MAX_ERRORS
 from oah.core.specs.faults import fault_message, shorten_name, summarize_faults
@@ -153,7 +154,10 @@ def install(app: FastAPI) -> None:
     @app.exception_handler(OahError)
     async def _handle_oah_error(_: Request, error: OahError) -> Response:
         _drop_tracebacks(error)
-        return error_response(error)
+        refusal = error_response(error)
+        if isinstance(error, AllowanceRefusal):
+            refusal.headers["connection"] = "close"  # An idle connection would keep its descriptor.
+        return refusal
 
     @app.exception_handler(RequestValidationError)
     async def _invalid(request: Request, error: RequestValidationError) -> Response:

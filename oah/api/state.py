@@ -10,6 +10,7 @@ from typing import Annotated, cast
 
 from fastapi import Depends, Request
 
+from oah.api.allowance import Allowance
 from oah.api.attach.fanout import FanoutRegistry
 from oah.api.auth import Keyring, Principal
 from oah.api.context import ApiContext
@@ -22,6 +23,7 @@ from oah.api.submit.batcher import SubmitBatcher
 from oah.api.submit.enqueuer import Enqueuer
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.runs.event import Event
+from oah.core.policy.access.allowance import compute_capacities
 from oah.errors import RequestError, Unavailable
 from oah.ports.store.protocol import AcceptedRun, NewRun
 from oah.ports.store.sessions.short_ids import IdKind
@@ -35,10 +37,6 @@ MAX_CACHED_SESSIONS = 50_000
 _MAX_ABBREVIATIONS = 100
 MAILBOX_POLL_TIMEOUT = timedelta(seconds=1)
 """Maximum duration of one wait for mailbox changes. Shutdown can be delayed by this long."""
-MAX_CONCURRENT_TRANSFERS = 16
-"""How many request threads may wait for file transfers."""
-MAX_CONCURRENT_STEERS = 16
-"""How many of the 40 request threads (anyio's default) may wait for steering results."""
 
 
 class ApiState:
@@ -47,6 +45,7 @@ class ApiState:
     def __init__(self, context: ApiContext) -> None:
         self.context = context
         self.keyring = Keyring(context)
+        self.allowance = Allowance(compute_capacities(context.open_files), context.telemetry)
         self.waiters = EventWaiters()
         self.streams = EventStreams(context, self.waiters)
         self.fanouts = FanoutRegistry(context)
@@ -67,8 +66,6 @@ class ApiState:
         self.stopping = threading.Event()
         self.read_dispatch_state = DispatchStateReader(context.broker)
         self.counts = QueueCountCache(context)
-        self.transfers = threading.BoundedSemaphore(MAX_CONCURRENT_TRANSFERS)
-        self._steers = threading.BoundedSemaphore(MAX_CONCURRENT_STEERS)
         self._workspaces: dict[SessionId, WorkspaceId] = {}
 
     def _commit(self, runs: Sequence[NewRun]) -> list[AcceptedRun | RequestError]:
@@ -79,19 +76,6 @@ class ApiState:
         for run_class in set(classes):
             self.context.telemetry.count("oah_runs_submitted_total", classes.count(run_class), class_=str(run_class))
         self.enqueuer.put(accepted)
-
-    @contextmanager
-    def reserve_steer(self) -> Iterator[None]:
-        """Reserve capacity to wait for a worker, so that steering cannot exhaust the request threads.
-
-        Raises `Unavailable` if too many requests are already waiting.
-        """
-        if not self._steers.acquire(blocking=False):
-            raise Unavailable("too many steering requests are waiting for workers", retry_after=timedelta(seconds=2))
-        try:
-            yield
-        finally:
-            self._steers.release()
 
     @contextmanager
     def watch_events(

@@ -43,6 +43,7 @@ from oah.core.model.ids import WorkerId
 from oah.core.policy.maintenance.retention import get_home_retention
 from oah.core.policy.runs.children import ChildAllowlist, ChildBounds
 from oah.errors import Unavailable
+from oah.files import descriptors
 from oah.ports.store.maintenance.jobs import JobQueue, NullJobQueue
 from oah.ports.store.protocol import SubmitLimits
 from oah.runtime.component import Component
@@ -61,6 +62,7 @@ def run_api(settings: Settings, *, api_only: bool) -> int:
     """Run `oah-api` and return its exit code. Embeds workers and a controller unless `api_only` is set."""
     if api_only:
         require_redis_server(settings, "oah-api --api-only")
+    descriptors.raise_limit()
     resources = open_resources(settings, process="api")
     server, startup_gate = build_api_service(resources, api_only=api_only)
     group = ComponentGroup([server, startup_gate], clock=resources.clock)
@@ -152,6 +154,7 @@ def _build_api_context(
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         body_bytes=limits.body_bytes,
         batch_runs=limits.batch_runs,
+        open_files=descriptors.get_limit(),
         ready={
             "database": resources.store.check,
             "redis": resources.check_redis,

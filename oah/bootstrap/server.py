@@ -14,6 +14,7 @@ from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.api import build_api_service
 from oah.bootstrap.controller import build_controller_service
 from oah.bootstrap.resources import ProcessResources, open_adapters, prepare_process
+from oah.files import descriptors
 from oah.runtime.component import Component
 from oah.runtime.gc_tuning import freeze_gc
 from oah.runtime.group import ComponentGroup
@@ -23,6 +24,7 @@ from oah.settings import Settings
 
 def run_server(settings: Settings, *, gateway: bool) -> int:
     """Run the services and return the exit code. If one fails, all stop."""
+    descriptors.raise_limit()
     env_secrets = prepare_process(settings, process="server")
     with ExitStack() as stack:
 

@@ -10,8 +10,8 @@ from datetime import timedelta
 from typing import Any
 
 from oah.client.patience import TIMEOUT_MESSAGE, Budget, Outage
-from oah.client.transport import Transport, compute_retry_delay
-from oah.errors import Unavailable
+from oah.client.transport import Transport, compute_retry_delay, plan_allowance_pause
+from oah.errors import LimitReached, Unavailable
 
 READ_TIMEOUT = 45.0
 """Seconds of silence after which a connection counts as dead: three missed 15-second keep-alives."""
@@ -81,12 +81,17 @@ def follow_frames(
             outage, failures = None, 0
         except _StreamExhausted:
             return
-        except Unavailable as failure:
+        except (Unavailable, LimitReached) as failure:
             outage = outage or Outage(Budget(deadline))
             failures += 1
-            pause = 0.0 if failures == 1 else max(compute_retry_delay(failures), failure.retry_after.total_seconds())
-            api.sleep(outage.plan_pause(failure, pause))
+            api.sleep(outage.plan_pause(failure, _choose_pause(failure, failures)))
         _check_deadline(deadline)
+
+
+def _choose_pause(failure: Unavailable | LimitReached, failures: int) -> float:
+    if isinstance(failure, LimitReached):
+        return plan_allowance_pause(failure, failures)
+    return 0.0 if failures == 1 else max(compute_retry_delay(failures), failure.retry_after.total_seconds())
 
 
 def _require_stable(opened_at: float) -> None:

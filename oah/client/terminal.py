@@ -70,7 +70,8 @@ class TerminalCalls(ClientBase):
             NotFound: If the run or session does not exist.
             Conflict: `run_not_active` if the run has finished.
         """
-        return Terminal(self._api, _target_path(run_id, session_id), write=write, takeover=takeover)
+        subject = _target_path(run_id, session_id)
+        return self._api.await_allowance(lambda: Terminal(self._api, subject, write=write, takeover=takeover))
 
 
 def _target_path(run_id: Ref | None, session_id: Ref | None) -> str:

@@ -3,6 +3,8 @@
 Most requests are idempotent, including submits, which carry a key. They are retried after connection errors, timeouts,
 502, 503 and 504, using `Retry-After` or exponential backoff with jitter. Other requests are retried only if the server
 certainly did not process them. While a caller waits for a run, `oah.client.patience` replaces the number of retries.
+
+Of the 429 responses, only `too_many_held_requests` is retried. The others report a quota, which the caller must handle.
 """
 
 from __future__ import annotations
@@ -11,17 +13,18 @@ import inspect
 import random
 import time
 import warnings
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from ssl import SSLContext
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 from uuid import UUID
 
 import httpx
 
+from oah import __version__
 from oah.client.connections import Connect, Pools, ProcessPools, SharedTransport
 from oah.client.encoding import encode_body, encode_query
 from oah.client.endpoint import is_loopback, resolve_endpoint
@@ -29,6 +32,7 @@ from oah.client.patience import Outage, get_budget
 from oah.client.sent_requests import get_sent_requests
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.core.parsing.retry_after import parse_retry_after
+from oah.core.policy.access.allowance import OVER_ALLOWANCE
 from oah.errors import (
     AgentError,
     Backpressure,
@@ -47,6 +51,7 @@ from oah.errors import (
 )
 
 Json = dict[str, Any]
+T = TypeVar("T")
 
 NO_CONTENT = 204
 NEVER_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
@@ -93,9 +98,16 @@ def error_from_response(response: httpx.Response) -> OahError:
     return Broken(message, code=code or "server_error", hint=hint or "see the API log for details")
 
 
+def _is_retryable(response: httpx.Response) -> bool:
+    if response.status_code == 429:
+        return _parse_problem(response).get("code") == OVER_ALLOWANCE
+    return response.status_code in RETRYABLE_STATUSES
+
+
 def _was_not_processed(response: httpx.Response, failure: OahError) -> bool:
-    """Return whether the API itself rejected the request with 503 before changing anything."""
-    return response.status_code == 503 and "code" in _parse_problem(response) and not isinstance(failure, InDoubt)
+    """Return whether the API itself rejected a retryable request before changing anything."""
+    is_refusal = response.status_code in (429, 503) and "code" in _parse_problem(response)
+    return is_refusal and not isinstance(failure, InDoubt)
 
 
 def _parse_problem(response: httpx.Response) -> Json:
@@ -142,7 +154,7 @@ class Transport:
         self._retries = retries
         self._timeout = timeout
         self._custom: Any = transport
-        self._headers = {"accept": "application/json", "user-agent": "oah-client"}
+        self._headers = {"accept": "application/json", "user-agent": f"oah-client/{__version__}"}
         if self.key:
             self._headers["authorization"] = f"Bearer {self.key}"
         # Plain HTTP skips the slow loading of CA certificates.
@@ -228,7 +240,7 @@ class Transport:
                 had_no_effect = isinstance(error, NEVER_SENT)
                 failure.__cause__ = error
             else:
-                if response.status_code not in RETRYABLE_STATUSES:
+                if not _is_retryable(response):
                     sent.in_doubt -= 1
                     return self._require_success(response)
                 failure = error_from_response(response)
@@ -243,6 +255,15 @@ class Transport:
                 outage = outage or Outage(budget)
                 pause = outage.plan_pause(failure, pause)
             self.sleep(pause)
+
+    def await_allowance(self, connect: Callable[[], T]) -> T:
+        """Open a connection, and retry while its workspace holds too many others."""
+        for tries in range(1, self._retries + 1):
+            try:
+                return connect()
+            except LimitReached as failure:
+                self.sleep(plan_allowance_pause(failure, tries))
+        return connect()
 
     def _require_success(self, response: httpx.Response) -> httpx.Response:
         if not response.is_success:
@@ -339,6 +360,14 @@ def _issue_warnings(response: httpx.Response) -> None:
         while frame and frame.f_back and frame.f_globals.get("__package__") == __package__:
             frame, level = frame.f_back, level + 1
         warnings.warn(message, ApiWarning, stacklevel=level)
+
+
+def plan_allowance_pause(failure: LimitReached, tries: int) -> float:
+    """Return the seconds to wait after `too_many_held_requests`. Raise any other limit, which waiting does not lift."""
+    if failure.code != OVER_ALLOWANCE:
+        raise failure
+    wait = failure.retry_after
+    return compute_retry_delay(tries, retry_after=None if wait is None else wait.total_seconds())
 
 
 def compute_retry_delay(tries: int, *, retry_after: float | None = None) -> float:

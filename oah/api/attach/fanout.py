@@ -24,7 +24,6 @@ log = logging.getLogger(__name__)
 
 RECONNECT_SECONDS = 0.5
 """Interval between connection attempts while a session has no terminal."""
-MAX_VIEWERS = 1_000
 RETAINED_NOTE_TYPES = ("size", "bound", "writer")
 
 
@@ -150,8 +149,6 @@ class FanoutRegistry:
         """Register a viewer and return the session's fanout and a wake-up event. Raises `Unavailable`."""
         if self.closing:
             raise Unavailable("the API process is shutting down", hint="connect again")
-        if self._viewers["read"] >= MAX_VIEWERS:
-            raise Unavailable("this API process has too many terminal viewers", code="too_many_viewers")
         fanout = self._fanouts.get(session_id)
         if fanout is None:
             fanout = self._fanouts[session_id] = TerminalFanout(self._context, session_id)

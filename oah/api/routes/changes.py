@@ -10,6 +10,7 @@ from pydantic import AfterValidator, Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_scope
+from oah.api.dependencies.holds import HeldForgeCall
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Filter
 from oah.api.schemas.responses import json_response, page_response
@@ -92,7 +93,7 @@ def show_change(name: Name, state: ApiStateDep, caller: Caller, workspace: Filte
 
 @router.post("/{name}/start", **returns(documents.ChangeResult), **needs_scope(Scope.RUN))
 def start_change(
-    name: Name, body: StartChangeBody, state: ApiStateDep, caller: Caller, key: IdempotencyKey = None
+    name: Name, body: StartChangeBody, state: ApiStateDep, caller: Caller, _: HeldForgeCall, key: IdempotencyKey = None
 ) -> Response:
     """Give a prompt to each selected repository that lacks it. The request is safe to repeat.
 
@@ -119,7 +120,9 @@ def start_change(
 
 
 @router.post("/{name}/publish", **returns(documents.ChangeResult), **needs_scope(Scope.RUN))
-def publish_change(name: Name, body: PublishChangeBody, state: ApiStateDep, caller: Caller) -> Response:
+def publish_change(
+    name: Name, body: PublishChangeBody, state: ApiStateDep, caller: Caller, _: HeldForgeCall
+) -> Response:
     """Queue a run that publishes each finished and unpublished diff. One that is empty closes its pull request."""
     publish = body.model_dump(include=set(PublishBody.model_fields), exclude_none=True)
     reports = _build_actions(name, body, state, caller).publish(publish)
@@ -142,7 +145,7 @@ def stop_change(name: Name, body: ChangeActionBody, state: ApiStateDep, caller: 
 
 
 @router.post("/{name}/close", **returns(documents.ChangeResult), **needs_scope(Scope.RUN))
-def close_change(name: Name, body: CloseChangeBody, state: ApiStateDep, caller: Caller) -> Response:
+def close_change(name: Name, body: CloseChangeBody, state: ApiStateDep, caller: Caller, _: HeldForgeCall) -> Response:
     """Close the sessions and the open pull requests. Without `discard`, unpublished work is refused."""
     actions = _build_actions(name, body, state, caller)
     reports = actions.close(discard=body.discard)
@@ -150,7 +153,9 @@ def close_change(name: Name, body: CloseChangeBody, state: ApiStateDep, caller: 
 
 
 @router.post("/{name}/refresh", **returns(documents.ChangeResult), **needs_scope(Scope.RUN))
-def refresh_change(name: Name, body: ChangeActionBody, state: ApiStateDep, caller: Caller) -> Response:
+def refresh_change(
+    name: Name, body: ChangeActionBody, state: ApiStateDep, caller: Caller, _: HeldForgeCall
+) -> Response:
     """Ask the forge whether the pull requests of unwatched repositories are still open."""
     reports = _build_actions(name, body, state, caller).refresh()
     return json_response(result_document(name, reports, dry_run=body.dry_run))

@@ -14,7 +14,9 @@ from pydantic import Field
 from starlette.concurrency import run_in_threadpool
 from starlette.responses import PlainTextResponse, Response
 
+from oah.api.allowance import AllowanceRefusal
 from oah.api.auth import Caller, Principal, needs_scope, needs_scope_or_parent, require_same_origin, require_scope
+from oah.api.dependencies.holds import find_holder
 from oah.api.dependencies.mailbox_access import WorkspaceParam, resolve_caller_workspace
 from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
 from oah.api.openapi.responses import returns, returns_page
@@ -26,6 +28,7 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.sessions.delegation import Child
+from oah.core.policy.access.allowance import Hold
 from oah.core.policy.delegation.conversations import Conversation
 from oah.core.policy.delegation.tools import Tool
 from oah.core.specs.base import Body
@@ -102,6 +105,8 @@ async def serve_mcp(
     try:
         text = await _call_tool(request, state, caller, tools, tool, arguments)
         outcome = "ok"
+    except AllowanceRefusal:
+        raise
     except RequestError as error:
         text = f"{error.message} ({error.hint})" if error.hint else error.message
         outcome = "error"
@@ -127,13 +132,17 @@ async def _call_tool(
     deadline = clock.monotonic() + _HOLD_SECONDS
     pause = _FIRST_POLL_SECONDS
     was_notified = False
-    while isinstance(result := await run_in_threadpool(tools.run, tool.name, given), Pending):
-        is_notified = result.worker is not None  # A worker that has just got work usually responds at once.
-        pause = _FIRST_POLL_SECONDS if is_notified and not was_notified else min(pause * 1.5, _LAST_POLL_SECONDS)
-        was_notified = is_notified
-        await asyncio.sleep(pause)
-        if clock.monotonic() > deadline or state.stopping.is_set() or await request.is_disconnected():
-            return None
+    if not isinstance(result := await run_in_threadpool(tools.run, tool.name, given), Pending):
+        return result
+    with state.allowance.hold(holder := await find_holder(request), Hold.WAIT):
+        while isinstance(result, Pending):
+            is_notified = result.worker is not None  # A worker that has just got work usually responds at once.
+            pause = _FIRST_POLL_SECONDS if is_notified and not was_notified else min(pause * 1.5, _LAST_POLL_SECONDS)
+            was_notified = is_notified
+            await asyncio.sleep(pause)
+            if clock.monotonic() > deadline or state.stopping.is_set() or await request.is_disconnected():
+                return None
+            result = await state.allowance.poll(holder, lambda: tools.run(tool.name, given))
     return result
 
 

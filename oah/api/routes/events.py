@@ -15,6 +15,7 @@ from starlette.types import Receive, Send
 from starlette.types import Scope as Circumstances
 
 from oah.api.auth import KEY_CHECK_SECONDS, Caller, Principal, needs_scope, needs_scope_or_parent
+from oah.api.dependencies.holds import HeldStream
 from oah.api.dependencies.mailbox_access import build_access_check
 from oah.api.dependencies.run_scope import resolve_run_workspace
 from oah.api.openapi.responses import returns_events
@@ -46,6 +47,7 @@ async def stream_session_events(
     session_id: PathId,
     state: ApiStateDep,
     caller: Caller,
+    _: HeldStream,
     after: After = None,
     last_event_id: LastEventId = None,
     keep_alive: KeepAlive = None,
@@ -65,6 +67,7 @@ async def stream_run_events(
     run_id: PathId,
     state: ApiStateDep,
     caller: Caller,
+    _: HeldStream,
     after: After = None,
     last_event_id: LastEventId = None,
     keep_alive: KeepAlive = None,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import asdict
 from typing import IO, Annotated, Any
@@ -16,6 +16,7 @@ from fastapi import APIRouter, Depends, Path, Query, Request
 from starlette.responses import Response, StreamingResponse
 
 from oah.api.auth import Caller, needs_scope
+from oah.api.dependencies.holds import HeldDownload, HeldWorkerCall
 from oah.api.dependencies.run_scope import get_visible_session
 from oah.api.openapi.responses import returns, returns_media, returns_page
 from oah.api.schemas.requests import PathId
@@ -24,7 +25,6 @@ from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.storage.session_file import TRANSFER_CHUNK_BYTES, Upload
-from oah.errors import Unavailable
 from oah.services.runs.files import SessionFiles
 
 router = APIRouter(prefix="/v1")
@@ -33,17 +33,11 @@ BYTES = "application/octet-stream"
 FilePath = Annotated[str, Path(description="Path relative to the session's directory.")]
 
 
-async def _reserve_transfer(state: ApiStateDep) -> AsyncIterator[SessionFiles]:
-    """Bound concurrent transfers, so that slow workers cannot occupy all request threads."""
-    if not state.transfers.acquire(blocking=False):
-        raise Unavailable("too many file transfers are in progress")
-    try:
-        yield state.context.files
-    finally:
-        state.transfers.release()
+async def _get_files(state: ApiStateDep, _: HeldWorkerCall) -> SessionFiles:
+    return state.context.files
 
 
-Files = Annotated[SessionFiles, Depends(_reserve_transfer, scope="function")]
+Files = Annotated[SessionFiles, Depends(_get_files)]
 
 
 async def _raw_body(request: Request) -> bytes:
@@ -77,7 +71,7 @@ def list_session_files(
     "/sessions/{session_id}/files/{path:path}", tags=["sessions"], **returns_media(BYTES), **needs_scope(Scope.RUN)
 )
 def download_session_file(
-    files: Files, session_id: PathId, path: FilePath, state: ApiStateDep, caller: Caller
+    files: Files, session_id: PathId, path: FilePath, state: ApiStateDep, caller: Caller, _: HeldDownload
 ) -> Response:
     """Download a file from a session's directory."""
     with ExitStack() as cleanup:  # Copy first, so that a failure is known before the response starts.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
@@ -9,7 +10,7 @@ from starlette.responses import Response
 
 from oah.api.openapi.responses import returns, returns_media
 from oah.api.schemas.responses import json_response
-from oah.api.state import ApiStateDep
+from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.errors import OahError
 
@@ -26,13 +27,17 @@ async def check_health(api_state: ApiStateDep) -> Response:
 
 
 @router.get("/readyz", **returns(documents.Readiness, other_statuses={503: "The process is not ready."}))
-def check_readiness(
+async def check_readiness(
     api_state: ApiStateDep,
     exclude: Annotated[
         Literal["redis"] | None, Query(description="Skip this check. Submits are accepted without Redis.")
     ] = None,
 ) -> Response:
     """Check readiness. Returns 503 if a dependency or background thread has failed, or during shutdown."""
+    return await asyncio.to_thread(_check_readiness, api_state, exclude)  # All request threads may be busy.
+
+
+def _check_readiness(api_state: ApiState, exclude: str | None) -> Response:
     checks: dict[str, str] = {}
     for name, check in api_state.context.ready.items():
         if name == exclude:

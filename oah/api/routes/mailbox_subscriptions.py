@@ -11,6 +11,7 @@ from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response, StreamingResponse
 
 from oah.api.auth import Caller, Principal, needs_mailbox_access
+from oah.api.dependencies.holds import HeldSubscription, find_holder
 from oah.api.dependencies.mailbox_access import (
     Address,
     WorkspaceParam,
@@ -31,6 +32,7 @@ from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.messaging.mailbox import Mailbox
 from oah.core.model.messaging.message import Priority, parse_priority
+from oah.core.policy.access.allowance import Hold
 from oah.core.specs.base import Body, Number
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.messaging.mailboxes import LeasedMessage, Watermarks
@@ -88,6 +90,7 @@ async def subscribe_to_mailbox(
     address: Address,
     state: ApiStateDep,
     caller: Caller,
+    _: HeldSubscription,
     *,
     workspace: WorkspaceParam = None,
     priority: PriorityFilter = None,
@@ -153,7 +156,8 @@ async def receive_messages(
     else:
         wait = timedelta(seconds=body.wait_seconds)
         poll = LongPollReceive(state.mailbox_notifier, context.clock, options, body.group)
-        taken = await poll.wait_for_messages(take, wait=wait, hung_up=lambda: _wait_for_disconnect(request))
+        with state.allowance.hold(await find_holder(request), Hold.SUBSCRIPTION):
+            taken = await poll.wait_for_messages(take, wait=wait, hung_up=lambda: _wait_for_disconnect(request))
     if taken and await request.is_disconnected():
         await run_in_threadpool(_release_leases, state, mailbox, taken)
     if raw:

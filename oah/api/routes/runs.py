@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Request
@@ -11,6 +12,7 @@ from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response, StreamingResponse
 
 from oah.api.auth import KEY_CHECK_SECONDS, Caller, needs_scope, needs_scope_or_parent, require_scope
+from oah.api.dependencies.holds import HeldDownload, find_holder
 from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_visible_run, resolve_run_workspace
 from oah.api.dependencies.run_selection import RequeueFilterBody, select_runs, warn_of_unknown_names
@@ -43,6 +45,7 @@ from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId
 from oah.core.model.runs.run import RecoveryState, Run, RunClass, RunStatus
 from oah.core.policy.access import admission
+from oah.core.policy.access.allowance import Hold
 from oah.core.policy.runs.children import resolve_parent
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.store.protocol import CancelReply
@@ -109,7 +112,13 @@ def list_runs(
 async def get_run(run_id: PathId, request: Request, wait_seconds: WaitSeconds = 0) -> Response:
     """Get a run with its wait reason and pending question."""
     state, caller = get_state_and_caller(request)
-    run = await state.streams.completion.wait(lambda: get_visible_run(state, caller, run_id), wait_seconds)
+    read = partial(get_visible_run, state, caller, run_id)
+    if wait_seconds:
+        holder = await find_holder(request)
+        with state.allowance.hold(holder, Hold.WAIT):
+            run = await state.streams.completion.wait(partial(state.allowance.poll, holder, read), wait_seconds)
+    else:
+        run = await run_in_threadpool(read)
     if run.status in (RunStatus.FAILED, RunStatus.TIMED_OUT):
         return await run_in_threadpool(_describe_failed_run, state, run)
     if run.status.terminal:
@@ -155,7 +164,7 @@ def get_run_result(run_id: PathId, state: ApiStateDep, caller: Caller) -> Respon
 
 
 @router.get("/runs/{run_id}/output", **returns_media("text/plain"), **needs_scope_or_parent(Scope.READ))
-def get_run_output(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+def get_run_output(run_id: PathId, state: ApiStateDep, caller: Caller, _: HeldDownload) -> Response:
     """Get a run's full output as plain text, even if the result contains only part of it."""
     run = get_visible_run(state, caller, run_id)
     blobs, key = state.context.blobs, run.result_blob
@@ -195,6 +204,7 @@ def get_run_transcript(
     run_id: PathId,
     state: ApiStateDep,
     caller: Caller,
+    _: HeldDownload,
     attempt: Annotated[int | None, Query(ge=1, le=2**31, description="Attempt number.")] = None,
     form: Annotated[Literal["cast", "text"], Query(alias="format", description="Format of the recording.")] = "cast",
 ) -> Response:

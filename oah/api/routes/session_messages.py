@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Annotated
 
-from fastapi import APIRouter, Header
+from fastapi import APIRouter, Header, Request
 from pydantic import Field
 from starlette.responses import Response
 
+from oah.api.allowance import AllowanceRefusal
 from oah.api.auth import Caller, Principal, needs_mailbox_access, needs_scope, require_scope
+from oah.api.dependencies.holds import hold_thread
 from oah.api.dependencies.mailbox_access import build_sender, resolve_caller_workspace
 from oah.api.openapi.responses import returns
 from oah.api.schemas.message_requests import to_timedelta
@@ -54,7 +57,12 @@ class AckBody(Body):
 
 @router.post("/{session_id}/messages", **returns(documents.SentAgentMessage, 202), **needs_mailbox_access(Scope.RUN))
 def send_session_message(
-    session_id: PathId, body: AgentMessageBody, api_state: ApiStateDep, caller: Caller, key: IdempotencyKey = None
+    session_id: PathId,
+    body: AgentMessageBody,
+    request: Request,
+    api_state: ApiStateDep,
+    caller: Caller,
+    key: IdempotencyKey = None,
 ) -> Response:
     """Send a message to a session's agent.
 
@@ -85,7 +93,7 @@ def send_session_message(
     if sent.duplicate:
         headers["idempotent-replayed"] = "true"
     if sent.notify_worker is not None and not sent.duplicate:
-        with api_state.reserve_steer():
+        with suppress(AllowanceRefusal), hold_thread(request):  # The message is stored, so only the wait is refused.
             _wait_for_steer_result(api_state, sent, session.id)
     found = api_state.context.store.agent_messages.get_agent_message(sent.message_id, None)
     document = message_document(found)

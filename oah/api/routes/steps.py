@@ -9,11 +9,12 @@ import threading
 from enum import StrEnum
 from typing import Any
 
-from fastapi import APIRouter
+from fastapi import APIRouter, Request
 from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, Principal, needs_run_access, needs_scope
+from oah.api.dependencies.holds import hold_thread
 from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import InputBody, PathId
 from oah.api.schemas.responses import json_response, step_document
@@ -137,7 +138,7 @@ def resume_run(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
 
 
 @router.post("/input", **returns(documents.InputReceipt, 202), **needs_scope(Scope.RUN))
-def send_input(run_id: PathId, body: InputBody, state: ApiStateDep, caller: Caller) -> Response:
+def send_input(run_id: PathId, body: InputBody, request: Request, state: ApiStateDep, caller: Caller) -> Response:
     """Send input to a waiting run.
 
     Answer a question with a choice's key or label, or with free text if the question allows it. The run resumes when a
@@ -148,7 +149,7 @@ def send_input(run_id: PathId, body: InputBody, state: ApiStateDep, caller: Call
         questions=_build_question_service(state, caller, run_id),
         steps=_build_step_service(state, caller, run_id),
         ids=state.context.ids,
-        reserve_wait=state.reserve_steer,
+        reserve_wait=lambda: hold_thread(request),
         sleep=threading.Event().wait,
     )
     sent = service.send(body.input, question=body.question, reason=body.reason)

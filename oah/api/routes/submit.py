@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from oah.api import problems
 from oah.api.auth import Caller, Principal, needs_scope, needs_scope_or_parent
+from oah.api.dependencies.holds import hold_thread
 from oah.api.dependencies.keyed_sessions import build_keyed_sessions, warn_of_unapplied_fields
 from oah.api.dependencies.run_scope import get_run_lineage
 from oah.api.openapi.responses import returns
@@ -43,17 +44,18 @@ def submit_run(session_id: PathId, body: RunBody, request: Request, key: Idempot
     """
     state, caller = get_state_and_caller(request)
     return _submit_or_steer(
-        state, _prepare(state, caller, body, SessionId(session_id), key), steers=body.on_busy is OnBusy.STEER
+        request, _prepare(state, caller, body, SessionId(session_id), key), steers=body.on_busy is OnBusy.STEER
     )
 
 
 @router.post("/runs", **returns(documents.SubmitReceipt, 202), **needs_scope(Scope.RUN))
-def submit_keyed_run(body: KeyedRunBody, state: ApiStateDep, caller: Caller, key: IdempotencyKey = None) -> Response:
+def submit_keyed_run(body: KeyedRunBody, request: Request, key: IdempotencyKey = None) -> Response:
     """Submit a run to the open session that has a key, and create that session if there is none.
 
     Concurrent requests with one key get the same session. With `session.update`, the request's settings apply from
     this run onwards.
     """
+    state, caller = get_state_and_caller(request)
     context = state.context
 
     def prepare_run(session: Session) -> NewRun:
@@ -73,16 +75,17 @@ def submit_keyed_run(body: KeyedRunBody, state: ApiStateDep, caller: Caller, key
     if body.parent_run_id:
         validate_id(body.parent_run_id)
     keyed = build_keyed_sessions(state, caller, body.session, body.session.key)
-    commit = partial(_submit_or_steer, state, steers=body.on_busy is OnBusy.STEER)
+    commit = partial(_submit_or_steer, request, steers=body.on_busy is OnBusy.STEER)
     session, response = keyed.submit(key, prepare_run, commit, update=body.session.update)
     if not body.session.update:
         warn_of_unapplied_fields(state, response, body.session, session)
     return response
 
 
-def _submit_or_steer(state: ApiState, new_run: NewRun, *, steers: bool) -> Response:
+def _submit_or_steer(request: Request, new_run: NewRun, *, steers: bool) -> Response:
+    state, _ = get_state_and_caller(request)
     if steers:
-        with state.reserve_steer():
+        with hold_thread(request):
             accepted, delivery = state.submitter.steer(new_run)
         return _accepted_response(accepted, {"run_id": accepted.run.id, "delivery": delivery or "queued"})
     return _accepted_response(state.submitter.submit(new_run), {})

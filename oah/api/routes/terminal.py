@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from typing import Annotated, cast
 
@@ -14,6 +15,7 @@ from starlette.responses import Response
 from oah.api import problems
 from oah.api.attach.viewer import TerminalViewer, ViewerOptions
 from oah.api.auth import Caller, Principal, needs_scope, require_same_origin
+from oah.api.dependencies.holds import HeldScreen, find_holder
 from oah.api.openapi.responses import returns
 from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response
@@ -24,6 +26,7 @@ from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import Run
 from oah.core.model.storage.artifact import recording_key
+from oah.core.policy.access.allowance import Hold
 from oah.errors import Forbidden, OahError, Unavailable
 from oah.ports.attach import TerminalLocation
 from oah.services.runs.attach import asleep_error, get_attachable_run, locate_terminal, no_terminal_error
@@ -35,7 +38,7 @@ Flag = Annotated[bool, Query()]
 
 
 @router.get("/runs/{run_id}/screen", **returns(documents.Screen), **needs_scope(Scope.READ))
-async def get_run_screen(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+async def get_run_screen(run_id: PathId, state: ApiStateDep, caller: Caller, _: HeldScreen) -> Response:
     """Get a run's current screen. Returns 404 `no_terminal` if it has no terminal, or 409 if it has finished."""
     run = await run_in_threadpool(get_attachable_run, state.context.store.runs, RunId(run_id), caller.workspace_id)
     if run.is_asleep:
@@ -47,7 +50,7 @@ async def get_run_screen(run_id: PathId, state: ApiStateDep, caller: Caller) -> 
 
 
 @router.get("/sessions/{session_id}/screen", **returns(documents.Screen), **needs_scope(Scope.READ))
-async def get_session_screen(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+async def get_session_screen(session_id: PathId, state: ApiStateDep, caller: Caller, _: HeldScreen) -> Response:
     """Get a session's current screen, even between runs. Returns 404 `no_terminal` if it has no terminal."""
     store = state.context.store
     session = await run_in_threadpool(store.sessions.get_session, SessionId(session_id), caller.workspace_id)
@@ -119,6 +122,7 @@ async def _serve_viewer(socket: WebSocket, find: TargetResolver, *, write: bool,
     """Authorize and serve a viewer. Rejections are sent as problem responses before the handshake."""
     state = cast(ApiState, socket.app.state.oah)
     caller = cast(Principal, socket.state.principal)
+    held = ExitStack()
     try:
         require_same_origin(socket, state.context.auth)
         for scope in (Scope.READ, Scope.RUN) if write else (Scope.READ,):
@@ -126,8 +130,10 @@ async def _serve_viewer(socket: WebSocket, find: TargetResolver, *, write: bool,
                 raise Forbidden(f"the API key lacks the scope '{scope}'", hint="ask an admin for a key that has it")
         session_id, run = await run_in_threadpool(find, state, caller)
         workspace_id: WorkspaceId = await run_in_threadpool(state.get_session_workspace, session_id)
+        held.enter_context(state.allowance.hold(await find_holder(socket), Hold.TERMINAL))
         fanout, wakeup = state.fanouts.add_viewer(session_id)
     except OahError as error:
+        held.close()
         await socket.send_denial_response(problems.error_response(error))
         return
     check = None if caller.key is None else partial(state.keyring.check, caller.digest)
@@ -141,4 +147,5 @@ async def _serve_viewer(socket: WebSocket, find: TargetResolver, *, write: bool,
     except Unavailable as error:
         log.info("terminal viewer of %s disconnected: %s", session_id, error)
     finally:
+        held.close()
         state.fanouts.remove_viewer(fanout, wakeup)

@@ -7,6 +7,7 @@ from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
+from oah.api.dependencies.holds import HeldForgeCall
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.routes.repositories import Name
 from oah.api.schemas.requests import Filter
@@ -31,7 +32,7 @@ webhook_router = APIRouter(include_in_schema=False)
 
 @router.put("/repositories/{name}/watch", **returns(documents.Watch), **needs_scope(Scope.MANAGE))
 def watch_repository(
-    name: Name, body: WatchSpec, state: ApiStateDep, caller: Caller, workspace: Filter = None
+    name: Name, body: WatchSpec, state: ApiStateDep, caller: Caller, _: HeldForgeCall, workspace: Filter = None
 ) -> Response:
     """Verify a repository's token and start watching it, or replace the options of its watch."""
     service = _build_service(state)
@@ -53,7 +54,7 @@ def unwatch_repository(name: Name, state: ApiStateDep, caller: Caller, workspace
 
 @router.post("/repositories/{name}/review-trials", **returns(documents.RunReceipt, 202), **needs_scope(Scope.RUN))
 def try_review(
-    name: Name, body: ReviewTrialSpec, state: ApiStateDep, caller: Caller, workspace: Filter = None
+    name: Name, body: ReviewTrialSpec, state: ApiStateDep, caller: Caller, _: HeldForgeCall, workspace: Filter = None
 ) -> Response:
     """Queue a review of a watched repository's pull request that is not posted. The run's output is the review."""
     context = state.context

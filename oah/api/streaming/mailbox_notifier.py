@@ -16,8 +16,6 @@ from oah.ports.store.messaging.mailboxes import MailboxHead
 from oah.ports.telemetry import Telemetry
 from oah.runtime.mailbox_watcher import MailboxWatcher
 
-MAX_READERS = 5_000
-"""Maximum number of subscriptions and long-polling receives per process."""
 MAX_READERS_PER_KEY = 1_000
 MAX_READERS_PER_RUN = 32
 """Maximum number of concurrent readers that use one attempt's run key."""
@@ -134,12 +132,10 @@ class MailboxNotifier:
 
         Raises:
             LimitReached: `too_many_readers` if the caller is at its limit.
-            Unavailable: If the process is at its limit or is shutting down.
+            Unavailable: If the process is shutting down.
         """
         if self.closing:
             raise Unavailable("the API process is shutting down", hint="connect again")
-        if sum(self._readers.values()) >= MAX_READERS:
-            raise Unavailable("this API process has too many mailbox readers", code="too_many_readers")
         if self._readers.get(by, 0) >= limit:
             raise LimitReached(
                 f"this key already has {limit} mailbox readers", code="too_many_readers", hint="close one of them first"

@@ -6,10 +6,8 @@ The run is read again when the broker announces a new event in its session, and 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
-
-from starlette.concurrency import run_in_threadpool
 
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.run import Run
@@ -44,12 +42,12 @@ class RunCompletion:
         self._closing = True
         self.notify(list(self._waiters))
 
-    async def wait(self, read: Callable[[], Run], seconds: float) -> Run:
+    async def wait(self, read: Callable[[], Awaitable[Run]], seconds: float) -> Run:
         """Return the run once it has finished, or as it is after `seconds`. Raises the errors of `read`."""
         now, changed = asyncio.get_running_loop().time, asyncio.Event()
         deadline, reads = now() + seconds, 1
         with self._register(None, changed):
-            run = await run_in_threadpool(read)
+            run = await read()
             # Register under the session before leaving None. Otherwise `notify` could see no waiters and drop a hint.
             self._waiters.setdefault(run.session_id, set()).add(changed)
         with self._register(run.session_id, changed):
@@ -60,7 +58,7 @@ class RunCompletion:
                     async with asyncio.timeout_at(min(deadline, now() + POLL_SECONDS)):
                         await changed.wait()
                 changed.clear()
-                run, reads = await run_in_threadpool(read), reads + 1
+                run, reads = await read(), reads + 1
         return run
 
     def _wake(self, sessions: Collection[SessionId | None]) -> None:

@@ -32,7 +32,7 @@ class InputService:
     steps: StepService
     ids: Ids
     reserve_wait: Callable[[], AbstractContextManager[None]]
-    """Reserves capacity to block until the worker responds, or raises `Unavailable`."""
+    """Reserves capacity to block until the worker responds, or raises `LimitReached` or `Unavailable`."""
     sleep: Callable[[float], object]
 
     def send(self, text: str, *, question: int | None = None, reason: str | None = None) -> InputReceipt:

@@ -9,14 +9,14 @@ from datetime import timedelta
 
 import pytest
 
-from oah.api import state
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.runs.run import StopReason
+from oah.core.policy.access.allowance import Hold
 from oah.errors import Conflict, InvalidRequest, PayloadTooLarge
 from oah.ports.store.fleet.commands import CommandKind, InputDelivery
 from oah.services.runs import steer
 from oah.services.runs.cancel import CancelChildren
-from tests.support.harnesses.api import EPOCH, WORKER, Deployment
+from tests.support.harnesses.api import EPOCH, WORKER, Deployment, fill_allowance
 
 pytestmark = pytest.mark.expensive
 
@@ -171,10 +171,9 @@ def test_steer_concurrency_limit_does_not_block_submits(apis: Deployment) -> Non
     client.submit(of, "x")
     apis.start(of)
     with ExitStack() as others, apis.http() as http:
-        for _ in range(state.MAX_CONCURRENT_STEERS):
-            others.enter_context(apis.state.reserve_steer())
+        fill_allowance(others, apis, Hold.WORKER_CALL, workspace_id=None)
         answer = http.post(f"/v1/sessions/{of}/runs", json={"input": "one more", "on_busy": "steer"})
-        assert (answer.status_code, answer.headers["retry-after"]) == (503, "2")
+        assert (answer.status_code, answer.headers["retry-after"]) == (429, "2")
         assert http.post(f"/v1/sessions/{of}/runs", json={"input": "a run"}).status_code == 202
     assert apis.store.commands.take_commands(WORKER) == []
 

@@ -16,7 +16,6 @@ from typing import Any
 import httpx
 import pytest
 
-from oah.api.streaming import mailbox_notifier
 from oah.api.streaming import mailbox_subscriptions as subscriptions
 from oah.client import Client
 from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound, Unavailable
@@ -236,10 +235,6 @@ def test_readers_per_key_are_limited(
             waiting = http.post(f"/v1/mailboxes/{box}/receive", json={"wait_seconds": 5})
             assert (waiting.status_code, waiting.json()["code"]) == (429, "too_many_readers")
             assert http.post(f"/v1/mailboxes/{box}/receive", json={}).status_code == 200
-        monkeypatch.setattr(mailbox_notifier, "MAX_READERS", 1)
-        with shared_api.http("operator") as http:
-            answer = http.get(f"/v1/mailboxes/{box}/subscribe")
-            assert (answer.status_code, answer.json()["code"]) == (503, "too_many_readers")
     eventually(lambda: readers(shared_api) == 0)
 
 

@@ -11,17 +11,17 @@ from datetime import timedelta
 import httpx
 import pytest
 
-from oah.api import state
 from oah.core.model.ids import RunId, WorkerId
 from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.model.runs.run import RunStatus
+from oah.core.policy.access.allowance import Hold
 from oah.ports.store.fleet.commands import CommandKind, InputDelivery
 from oah.ports.store.protocol import RunFence, StartedRun
 from oah.ports.store.runs.questions import NewQuestion
 from oah.ports.store.runs.steps import RunCaller
 from oah.services.access.run_keys import run_key
 from tests.support import eventually
-from tests.support.harnesses.api import WORKER, Deployment
+from tests.support.harnesses.api import WORKER, Deployment, fill_allowance
 
 pytestmark = pytest.mark.expensive
 
@@ -271,10 +271,10 @@ def test_input_that_was_not_typed_leaves_the_run_waiting(
 def test_concurrent_inputs_are_limited(api: Deployment, agent: Agent) -> None:
     agent.say("wait", reason="may I?")
     with ExitStack() as others:
-        for _ in range(state.MAX_CONCURRENT_STEERS):
-            others.enter_context(api.state.reserve_steer())
+        for workspace_id in (None, "default"):
+            fill_allowance(others, api, Hold.WORKER_CALL, workspace_id=workspace_id)
         answer = send_input(api, agent)
-    assert (answer.status_code, answer.headers["retry-after"]) == (503, "2")
+    assert (answer.status_code, answer.headers["retry-after"]) == (429, "2")
     assert api.store.commands.take_commands(WorkerId(WORKER)) == []
 
 

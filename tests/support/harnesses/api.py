@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -24,6 +24,7 @@ from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher, create_key_file, sign_rs256
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
+from oah.api.allowance import AllowanceRefusal, Holder
 from oah.api.app import create_app
 from oah.api.context import ApiContext
 from oah.api.server import Server
@@ -34,6 +35,7 @@ from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.allowance import Hold
 from oah.errors import Unavailable
 from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
 from oah.runtime.group_commit import GroupCommit
@@ -247,6 +249,13 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         stop_server(server, broker)
         store.close()
     assert not mismatches, "responses differ from oah.core.documents:\n" + "\n".join(sorted(mismatches))
+
+
+def fill_allowance(stack: ExitStack, api: Deployment, kind: Hold, *, workspace_id: Any) -> None:
+    """Hold requests of a workspace until it is refused, and release them when the stack closes."""
+    with suppress(AllowanceRefusal):
+        while True:
+            stack.enter_context(api.state.allowance.hold(Holder(workspace_id=workspace_id), kind))
 
 
 def stop_server(server: Server, broker: Any) -> None:

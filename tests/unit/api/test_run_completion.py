@@ -13,8 +13,8 @@ def wait_for(statuses, during_read, *, seconds=3600):
     """Wait for a run that has the next of `statuses` at each read. Return its last status."""
     completion, remaining = run_completion.RunCompletion(), iter(statuses)
 
-    def read():
-        during_read(completion)
+    async def read():
+        await asyncio.to_thread(during_read, completion)
         return SimpleNamespace(session_id="ses_1", status=RunStatus(next(remaining)))
 
     async def wait():

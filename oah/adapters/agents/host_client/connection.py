@@ -23,6 +23,7 @@ from oah.adapters.agents.host.pidfd import open_pidfd_if_supported
 from oah.adapters.agents.host.sandbox.network import MAX_LISTENERS
 from oah.adapters.agents.terminal.io import TerminalReader
 from oah.errors import AgentError, Unavailable
+from oah.files.descriptors import restore_limit
 
 MAX_REQUEST = 262144
 """Maximum bytes per request, which must fit in one SEQPACKET message.
@@ -275,5 +276,6 @@ def _launch(*, margin_seconds: float, deadman_enabled: bool) -> tuple[subprocess
             stdout=subprocess.DEVNULL,
             stderr=None,  # inherited, so that a host crash appears in the worker's log
         )
+    restore_limit(process.pid)
     worker_socket.settimeout(0)
     return process, worker_socket

@@ -124,10 +124,10 @@ _CODES = {
         session_busy session_closed session_conflict session_expired session_field_fixed session_key_taken
         session_mailbox setup_failed
         snapshot_unavailable spawn_too_large steer_unsupported step_not_open supervised too_many_children too_many_ids
-        too_many_live_children too_many_readers too_many_schedules too_many_secrets too_many_steps too_many_uploads
-        too_many_viewers tree_too_deep typing_busy unauthorized unknown_agent unknown_capability unknown_event
-        unknown_repository unknown_timezone unsupported_version webhook_inactive workers_embedded workspace_mismatch
-        worktree_occupied writer_present
+        too_many_held_requests too_many_live_children too_many_readers too_many_schedules too_many_secrets
+        too_many_steps too_many_uploads too_many_viewers tree_too_deep typing_busy unauthorized unknown_agent
+        unknown_capability unknown_event unknown_repository unknown_timezone unsupported_version webhook_inactive
+        workers_embedded workspace_mismatch worktree_occupied writer_present
     """,
 }
 FAULTS: Mapping[str, Fault] = {code: fault for fault, codes in _CODES.items() for code in codes.split()}

@@ -26,6 +26,7 @@ from typing import IO, Any
 import oah
 from oah.adapters.agents.host.libc import call
 from oah.adapters.agents.host.sandbox.launcher import MESSAGE_BYTES
+from oah.files.descriptors import restore_limit
 from oah.ports.sandbox import Confinement
 
 _PROGRAM = (
@@ -169,6 +170,7 @@ class _Launcher:
                 start_new_session=True,
             )
             undo.pop_all()
+        restore_limit(self._process.pid)
 
     def send(self, descriptors: list[int]) -> None:
         socket.send_fds(self._socket, [b"r"], descriptors, socket.MSG_NOSIGNAL)

@@ -10,11 +10,12 @@ export const token = {
 
 /** A problem document from the API. `status` is 0 if there was no response. */
 export class ApiError extends Error {
-  constructor(status, problem) {
+  constructor(status, problem, retryAfter = null) {
     super(problem.detail ?? `The API responded with status ${status}.`);
     this.status = status;
     this.code = problem.code;
     this.hint = problem.hint;
+    this.retryMs = Number(retryAfter) * 1000 || 0;
   }
 
   get disconnected() {
@@ -32,15 +33,15 @@ export function apiUrl(path, query = {}) {
 }
 
 /**
- * Send a request, and throw `ApiError` unless it succeeds.
+ * Send a request, and throw `ApiError` unless it succeeds. It is repeated while its workspace holds too many others.
  * @param {string} method
  * @param {URL | string} url
- * @param {{body?: object, headers?: object, signal?: AbortSignal, secret?: string}} [options]
+ * @param {{body?: object, headers?: object, signal?: AbortSignal, secret?: string, repeats?: number}} [options]
  */
 export async function request(
   method,
   url,
-  { body, headers, signal = AbortSignal.timeout(60_000), secret = token.get() } = {},
+  { body, headers, signal = AbortSignal.timeout(60_000), secret = token.get(), repeats = 3 } = {},
 ) {
   const response = await fetch(url, {
     method,
@@ -52,7 +53,12 @@ export async function request(
     throw new ApiError(0, { detail: "The API cannot be reached." });
   });
   if (response.ok) return response;
-  const error = new ApiError(response.status, await response.json().catch(() => ({})));
+  const problem = await response.json().catch(() => ({}));
+  const error = new ApiError(response.status, problem, response.headers.get("retry-after"));
+  if (error.code === "too_many_held_requests" && repeats > 0) {
+    await new Promise((resolve) => setTimeout(resolve, error.retryMs));
+    return request(method, url, { body, headers, signal, secret, repeats: repeats - 1 });
+  }
   if (error.status === 401 && secret === token.get()) {
     dispatchEvent(new CustomEvent("oah:unauthorized", { detail: secret ? error : null }));
   }

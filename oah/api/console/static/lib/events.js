@@ -34,6 +34,7 @@ export function useRunEvents(id, reduce, initial) {
       disconnect();
       if (document.hidden) return;
       const { signal } = (connection = new AbortController());
+      let pause = RETRY_MS;
       try {
         for await (const events of readBatches(
           await request("GET", apiUrl(`runs/${id}/events`, { after }), { signal }),
@@ -42,10 +43,10 @@ export function useRunEvents(id, reduce, initial) {
           setState((previous) => events.reduce(reduce, previous));
           if (events.some(({ type }) => !/output|step|progress/.test(type))) dispatchEvent(new Event("oah:changed"));
         }
-      } catch {
-        // The shell reports a lost connection.
+      } catch (error) {
+        pause = Math.max(pause, error.retryMs ?? 0); // The shell reports a lost connection.
       }
-      if (!signal.aborted) timer = setTimeout(connect, RETRY_MS);
+      if (!signal.aborted) timer = setTimeout(connect, pause);
     }
     addEventListener("visibilitychange", connect);
     connect();

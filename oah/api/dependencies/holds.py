@@ -1,0 +1,60 @@
+"""Count a request against its workspace's allowance."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AbstractContextManager
+from typing import Annotated
+
+from fastapi import Depends, Request
+from starlette.concurrency import run_in_threadpool
+from starlette.requests import HTTPConnection
+
+from oah.api.allowance import Holder
+from oah.api.auth import Principal
+from oah.api.state import ApiState
+from oah.core.policy.access.allowance import Hold
+
+_OLD_SDK = "oah-client"
+"""The user agent of the SDK before 0.9.0. Later ones add their version."""
+
+
+def _identify(connection: HTTPConnection) -> Holder:
+    state: ApiState = connection.app.state.oah
+    caller: Principal = connection.state.principal
+    workspace_id = caller.workspace_id if caller.fence is None else state.get_session_workspace(caller.fence.session_id)
+    return Holder(workspace_id=workspace_id, follows_429=connection.headers.get("user-agent") != _OLD_SDK)
+
+
+async def find_holder(connection: HTTPConnection) -> Holder:
+    """Identify a request's sender from the event loop. Only a run key can need a query."""
+    if connection.state.principal.fence is None:
+        return _identify(connection)
+    return await run_in_threadpool(_identify, connection)
+
+
+def hold_thread(request: Request) -> AbstractContextManager[None]:
+    """Count the part of a request in which its thread waits for a worker. Raises like `Allowance.hold`."""
+    state: ApiState = request.app.state.oah
+    return state.allowance.hold(_identify(request), Hold.WORKER_CALL)
+
+
+class Holds:
+    """A dependency that counts a whole request."""
+
+    def __init__(self, kind: Hold) -> None:
+        self.kind = kind
+
+    async def __call__(self, request: Request) -> AsyncIterator[None]:
+        state: ApiState = request.app.state.oah
+        with state.allowance.hold(await find_holder(request), self.kind):
+            yield
+
+
+HeldStream = Annotated[None, Depends(Holds(Hold.STREAM))]
+HeldSubscription = Annotated[None, Depends(Holds(Hold.SUBSCRIPTION))]
+HeldScreen = Annotated[None, Depends(Holds(Hold.TERMINAL))]
+HeldDownload = Annotated[None, Depends(Holds(Hold.DOWNLOAD))]
+# A thread is free again before the response is sent.
+HeldWorkerCall = Annotated[None, Depends(Holds(Hold.WORKER_CALL), scope="function")]
+HeldForgeCall = Annotated[None, Depends(Holds(Hold.FORGE_CALL), scope="function")]
