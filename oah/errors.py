@@ -45,6 +45,15 @@ class InvalidRequest(RequestError):
     """The input is malformed or invalid (HTTP 400 or 422)."""
 
 
+class InvalidField(InvalidRequest):
+    """One field of a request's body failed a check that comes after parsing (HTTP 422)."""
+
+    def __init__(self, field: str, reason: str) -> None:
+        super().__init__(f"{field}: {reason}")
+        self.field = field
+        self.reason = reason
+
+
 class Unauthorized(RequestError):
     """The API key is missing, unknown or revoked (HTTP 401)."""
 

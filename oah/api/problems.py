@@ -22,6 +22,7 @@ from oah.core.specs.faults import fault_message, shorten_name, summarize_faults
 from oah.errors import (
     Conflict,
     Forbidden,
+    InvalidField,
     LeaseError,
     LimitReached,
     NotFound,
@@ -158,6 +159,12 @@ def install(app: FastAPI) -> None:
         if isinstance(error, AllowanceRefusal):
             refusal.headers["connection"] = "close"  # An idle connection would keep its descriptor.
         return refusal
+
+    @app.exception_handler(InvalidField)
+    async def _invalid_field(_: Request, error: InvalidField) -> Response:
+        _drop_tracebacks(error)
+        faults = [{"field": f"body.{error.field}", "message": error.reason}]
+        return response(422, error.code, error.message, errors=faults)
 
     @app.exception_handler(RequestValidationError)
     async def _invalid(request: Request, error: RequestValidationError) -> Response:

@@ -150,7 +150,7 @@ def _build_api_context(
         sign_on=build_sign_on(settings, resources.store, resources.clock, resources.ids),
         recommended_agents=tuple(list_recommended(catalogue)),
         agent_needs=collect_agent_needs(catalogue),
-        rules=load_admission_rules(settings),
+        rules=load_admission_rules(settings, resources.telemetry),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         body_bytes=limits.body_bytes,
         batch_runs=limits.batch_runs,

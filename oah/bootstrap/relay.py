@@ -113,7 +113,7 @@ def _build_runtime(resources: ProcessResources, signer: Callable[[], Signer]) ->
         ids=resources.ids,
         signer=signer,
         epoch=resources.epoch_or_none,
-        rules=load_admission_rules(resources.settings),
+        rules=load_admission_rules(resources.settings, resources.telemetry),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
         pool=admission.validate_name(resources.settings.bus.pool or resources.settings.worker.pool, field_name="pool"),
     )

@@ -15,6 +15,7 @@ from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.embedded.open import open_server
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.redis.factory import open_broker as connect_broker
+from oah.adapters.schemas.evaluator import SchemaEvaluator
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher
 from oah.adapters.system.clock import SystemClock
@@ -33,6 +34,7 @@ from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker, BrokerOptions
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import Store
+from oah.ports.telemetry import NullTelemetry, Telemetry
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.gc_tuning import freeze_gc
 from oah.runtime.group import ComponentGroup
@@ -133,14 +135,18 @@ def load_recovery_overrides(directory: Path) -> dict[str, lost_runs.Override]:
     return {name: override for name, override in overrides.items() if override != lost_runs.NO_OVERRIDE}
 
 
-def load_admission_rules(settings: Settings) -> admission.Rules:
+def load_admission_rules(settings: Settings, telemetry: Telemetry | None = None) -> admission.Rules:
     """Return the input limits, with the options that this process's profiles support."""
     profiles = load_profiles(settings.data_dir / PROFILES_DIR)
     options = {name: profile.supported_options for name, profile in profiles.items()}
     providers = collect_provider_rules(profiles)
     levels = {name: each.options.default_permissions for name, each in profiles.items() if each.options.permissions.all}
     return admission.Rules(
-        input_bytes=settings.limits.input_bytes, agent_options=options, providers=providers, default_permissions=levels
+        input_bytes=settings.limits.input_bytes,
+        agent_options=options,
+        providers=providers,
+        default_permissions=levels,
+        check_schema=SchemaEvaluator(telemetry or NullTelemetry()).check,
     )
 
 

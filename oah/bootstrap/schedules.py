@@ -26,7 +26,7 @@ def build_scheduler(resources: ProcessResources) -> CronScheduler:
         ids=resources.ids,
         telemetry=resources.telemetry,
         epoch=resources.epoch_or_none,
-        rules=load_admission_rules(resources.settings),
+        rules=load_admission_rules(resources.settings, resources.telemetry),
         limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
     )
     service = ScheduleService(

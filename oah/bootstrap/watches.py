@@ -67,7 +67,7 @@ def _build_reconciler(
         clock=resources.clock,
         ids=resources.ids,
         epoch=resources.epoch_or_none,
-        rules=load_admission_rules(settings),
+        rules=load_admission_rules(settings, resources.telemetry),
         limits=SubmitLimits(settings.limits.queued_per_session, settings.limits.queued_per_workspace),
         reader=SessionReader(store=store, dispatch_state=lambda: read_dispatch_state(resources.broker)),
     )

@@ -26,6 +26,7 @@ from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.homes.ignored_files import copy_ignored
 from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
+from oah.adapters.schemas.evaluator import SchemaEvaluator
 from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.adapters.system.cipher import sign_rs256
 from oah.adapters.system.container import CgroupContainer
@@ -228,6 +229,7 @@ def build_worker_context(
     changes = build_change_tracker(settings, blobs, granted)
     return WorkerContext(
         worker_id=worker_id,
+        replies=SchemaEvaluator(resources.telemetry),
         name=identity.name,
         host=socket.gethostname(),
         version=__version__,

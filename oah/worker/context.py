@@ -38,6 +38,7 @@ from oah.ports.outcome_spool import OutcomeSpool
 from oah.ports.proxy import Proxy, TicketOffice
 from oah.ports.repositories import Checkouts, Forge, SetupCaches
 from oah.ports.resources import Container, ResourceMonitor
+from oah.ports.schemas import ReplyValidator
 from oah.ports.secrets import Secrets
 from oah.ports.spare_directories import SpareDirectories
 from oah.ports.store.protocol import Store
@@ -206,6 +207,7 @@ class WorkerContext:
     agent_host: AgentHost
     agents: AgentFactory
     outcomes: OutcomeSpool
+    replies: ReplyValidator
     recover: RecoverOwners
     """Recovers runs whose owner is known to be dead, without waiting for lease expiry."""
     promote: Callable[[], None]

@@ -162,6 +162,11 @@ _LATENCY_BUCKETS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 
 _RUNS = (
     counter("oah_runs_submitted_total", "Runs accepted through the HTTP API", class_=_CLASS),
     counter("oah_unapplied_settings_total", "Requests whose key named an open session with other settings"),
+    counter(
+        "oah_schema_evaluations_total",
+        "Output schemas and replies that needed a disposable process, by outcome",
+        outcome=of("finished", "over_limit", "refused", "failed"),
+    ),
     counter("oah_submits_refused_total", "Rejected submits, by error code", code=None),
     counter(
         "oah_sign_ins_total",

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import posixpath
 import re
-import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -18,6 +17,7 @@ from oah.core.dialogue.user_configuration import add_beneath
 from oah.core.dialogue.user_extensions import list_json_servers
 from oah.core.model.sessions.project_config import ProjectFile, TrustedConfig
 from oah.core.model.sessions.settings_layout import SettingsLayout
+from oah.core.parsing.toml_file import read_as_json
 
 ReadFiles = Callable[[Sequence[str]], Mapping[str, ProjectFile]]
 """Returns the branch's files at or below the given paths."""
@@ -87,9 +87,7 @@ class BranchReader:
 
     def _convert_toml(self) -> TrustedConfig:
         own = self._layout.directory
-        entries = self._merge(
-            (f"{own}/config.toml",), lambda text: json.loads(json.dumps(tomllib.loads(text), default=str))
-        )
+        entries = self._merge((f"{own}/config.toml",), read_as_json)
         return TrustedConfig(
             settings={name: value for name, value in entries.items() if not _RESERVED_TOML.fullmatch(name)},
             rules="\n".join(self._get_text(path) for path in self._list_below(f"{own}/rules", ".rules")),

@@ -9,6 +9,9 @@ from typing import Literal
 
 ChangeKind = Literal["added", "deleted", "renamed", "modified"]
 _START = b"diff --git "
+_CONTEXT_LINES = 3
+_MAX_LINE_PAIRS = 1_000_000
+"""The time that difflib needs grows at least with the product of the lengths."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,4 +101,24 @@ def _unquote(name: bytes) -> str:
 def compare_texts(old: str, new: str, path: str = "") -> list[str]:
     """Return the lines of a unified diff. Only a line feed ends a line, so no other character is lost."""
     before, after = (text.removesuffix("\n").split("\n") if text else [] for text in (old, new))
-    return list(difflib.unified_diff(before, after, path, path, lineterm=""))
+    if len(before) * len(after) <= _MAX_LINE_PAIRS:
+        return list(difflib.unified_diff(before, after, path, path, lineterm=""))
+    return [] if before == after else [f"--- {path}", f"+++ {path}", *_build_single_hunk(before, after)]
+
+
+def _build_single_hunk(before: list[str], after: list[str]) -> list[str]:
+    """Replace everything between the common start and the common end, which takes linear time."""
+    start = _count_equal(before, after)
+    end = _count_equal(before[start:][::-1], after[start:][::-1])
+    first = max(start - _CONTEXT_LINES, 0)
+    removed, added = before[start : len(before) - end], after[start : len(after) - end]
+    leading, trailing = before[first:start], before[len(before) - end :][:_CONTEXT_LINES]
+    context = len(leading) + len(trailing)
+    parts = ((" ", leading), ("-", removed), ("+", added), (" ", trailing))
+    header = f"@@ -{first + 1},{context + len(removed)} +{first + 1},{context + len(added)} @@"
+    return [header, *(sign + line for sign, lines in parts for line in lines)]
+
+
+def _count_equal(one: list[str], other: list[str]) -> int:
+    pairs = enumerate(zip(one, other, strict=False))
+    return next((index for index, (left, right) in pairs if left != right), min(len(one), len(other)))

@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 import json
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 import jsonschema_rs
 
 _MAX_ERROR_CHARACTERS = 500
 
 
+class Findings(NamedTuple):
+    """The first fault of a schema or a reply, and the first one when `format` is validated too."""
+
+    error: str | None = None
+    format_error: str | None = None
+
+
 def compile_schema(schema: dict[str, Any], *, validate_formats: bool | None = None) -> jsonschema_rs.Validator:
     """Compile an untrusted schema: patterns run in linear time, and nothing is fetched. Raises ValueError.
+
+    Compiling has no bound, so a shared process may pass only a schema for which `is_plain` is true.
 
     By default, the schema's draft decides whether `format` is validated. The current draft does not.
     """
@@ -39,27 +48,33 @@ def format_instruction(schema: dict[str, Any]) -> str:
     )
 
 
-def extract_json(reply: str, schema: dict[str, Any]) -> str:
+def extract_json(reply: str) -> str:
     """Return the reply's JSON, without a code fence or sentences around it. Raises ValueError with the reason."""
-    value = _find_value(reply.strip())
-    text = json.dumps(value, ensure_ascii=False, allow_nan=False).encode().decode()
-    if (reason := _find_error(compile_schema(schema), value)) is not None:
-        raise ValueError(reason)
-    return text
+    return json.dumps(_find_value(reply.strip()), ensure_ascii=False, allow_nan=False).encode().decode()
 
 
-def find_format_error(text: str, schema: dict[str, Any]) -> str | None:
-    """Return how a result of `extract_json` breaks a `format` of its schema, if it does."""
-    if '"format"' not in json.dumps(schema):
-        return None
+def evaluate(schema: dict[str, Any], text: str | None) -> Findings:
+    """Compile a schema, and validate a JSON text if there is one. Only a disposable process may call this."""
     try:
-        return _find_error(compile_schema(schema, validate_formats=True), json.loads(text))
-    except ValueError:  # Masking a secret or storing an excerpt has changed the text.
-        return None
+        validator = compile_schema(schema)
+        if text is None:
+            return Findings()
+        value = json.loads(text)
+        error = _find_error(validator, value)
+    except ValueError as invalid:
+        return Findings(str(invalid))
+    if '"format"' not in json.dumps(schema):
+        return Findings(error)
+    try:
+        return Findings(error, _find_error(compile_schema(schema, validate_formats=True), value))
+    except ValueError:
+        return Findings(error)
 
 
 def _find_error(validator: jsonschema_rs.Validator, value: Any) -> str | None:
-    for error in validator.iter_errors(value):
+    try:
+        validator.validate(value)  # `iter_errors` would collect every error before it returns the first.
+    except jsonschema_rs.ValidationError as error:
         path = "/".join(map(str, error.instance_path))
         return f"at /{path}: {error.message[-_MAX_ERROR_CHARACTERS:]}"
     return None

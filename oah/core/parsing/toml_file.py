@@ -45,6 +45,7 @@ _STRING_OR_COMMENT = re.compile(
 """A string may lack its end, so that an invalid file is also scanned only once."""
 _STATEMENT = re.compile(r"[ \t]*+(?P<header>\[*+)(?P<key>[^=\]]+)")
 _KEY_PART = re.compile(r"[^.\s]+")
+_MAX_CONFIG_KEY_PARTS = 64
 _MAX_KEY_PARTS = 32
 
 
@@ -93,6 +94,15 @@ def read_toml(name: str, text: str, *, max_key_parts: int = _MAX_KEY_PARTS) -> T
         number = min(int(position[1]), len(lines)) if position and position[1] else len(lines)
         remedy = next((fix for pattern, fix in _REMEDIES if re.search(pattern, lines[number - 1])), _DEFAULT_REMEDY)
         raise InvalidRequest(f"{name}, line {number}: {_POSITION.sub('', str(error))}", hint=remedy) from None
+
+
+def read_as_json(text: str) -> dict[str, Any]:
+    """Parse a program's configuration that a repository or an agent may have written. Raises ValueError."""
+    try:
+        _refuse_long_keys("config.toml", text, _MAX_CONFIG_KEY_PARTS)
+    except InvalidRequest as error:
+        raise ValueError(error.message) from None
+    return dict(json.loads(json.dumps(tomllib.loads(text), default=str)))
 
 
 def decode_file(name: str, content: bytes) -> str:

@@ -9,6 +9,7 @@ from pydantic import AwareDatetime, Field, field_validator
 
 from oah.core.model.runs.run import OnBusy, OrderMode, RecoveryStrategy, RunClass
 from oah.core.options import RunOptions
+from oah.core.parsing.plain_schema import is_plain
 from oah.core.parsing.structured_output import compile_schema
 from oah.core.specs.agent import AttachmentBody
 from oah.core.specs.base import Body, Number, Restricted
@@ -75,7 +76,7 @@ class RunSpec(Body):
     @field_validator("output_schema")
     @classmethod
     def _check_schema(cls, schema: dict[str, Any] | None) -> dict[str, Any] | None:
-        if schema is not None:
+        if schema is not None and is_plain(schema):  # `submit.prepare` checks any other, within limits.
             compile_schema(schema)
         return schema
 

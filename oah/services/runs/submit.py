@@ -15,6 +15,7 @@ from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.runs.retry_schema import parse_retry_options
 from oah.core.model.runs.run import COMMAND_METADATA_KEY, OnBusy
 from oah.core.model.sessions.session import Session
+from oah.core.parsing.plain_schema import is_plain
 from oah.core.policy.access import admission
 from oah.core.policy.providers.proxy_routes import explain_unmetered
 from oah.core.policy.providers.resolution import resolve_provider
@@ -50,7 +51,7 @@ def prepare(
     """Validate a request and build an unsaved run.
 
     `parent` identifies the submitting attempt for a child run. SQL is read only to check that a parent run is in the
-    same workspace. Raises `InvalidRequest`, `PayloadTooLarge` or `NotFound`.
+    same workspace. Raises `InvalidRequest`, `PayloadTooLarge`, `NotFound`, `LimitReached` or `Unavailable`.
     """
     _validate_on_busy(spec)
     delay = admission.validate_duration(spec.delay_seconds, field_name="delay_seconds", rules=rules, zero=True)
@@ -63,6 +64,8 @@ def prepare(
         parse_retry_options(retry)
     admission.validate_options(options, rules)
     text = admission.validate_run_input(spec.input, rules)
+    if spec.output_schema is not None and not is_plain(spec.output_schema):
+        rules.check_schema(spec.output_schema, workspace_id)
     now = clock.now()
     parent_run_id = None
     if spec.parent_run_id is not None:

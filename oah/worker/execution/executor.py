@@ -120,6 +120,7 @@ class AttemptExecutor:
             turns=TurnRunner(
                 answer_rules=context.answer_rules,
                 records=records,
+                replies=context.replies,
                 ladder=rules.ladder,
                 api_url=context.api_url,
                 nats_url=context.nats_url,

@@ -15,12 +15,13 @@ from oah.core.model.sessions.delegation import find_lead
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.checkpoint import TurnProgress
 from oah.core.options import AUTOMATIC_REVIEW, RunOptions
-from oah.core.parsing.structured_output import extract_json, find_format_error
+from oah.core.parsing.structured_output import extract_json
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.runs.continuation import turn_key
-from oah.errors import InvalidRequest, LeaseError
+from oah.errors import InvalidRequest, LeaseError, Unavailable
 from oah.ports.agent import Agent, KillEscalation, TurnRequest, TurnResult, TurnStatus
 from oah.ports.resources import AttemptMeter
+from oah.ports.schemas import ReplyValidator
 from oah.ports.store.protocol import RunFence
 from oah.runtime.exec_records import ExecRecords
 from oah.services.access.run_keys import run_key
@@ -43,6 +44,7 @@ class TurnRunner:
 
     answer_rules: Callable[[Session], auto_answer.Rules]
     records: ExecRecords
+    replies: ReplyValidator
     ladder: KillEscalation
     api_url: Callable[[], str | None]
     nats_url: str | None
@@ -118,7 +120,7 @@ class TurnRunner:
                     result = agent.run_turn(request, AgentControl(attempt, rules))
                 else:
                     result = _resume(suspended, request, AgentControl(attempt, rules))
-                result = _apply_output_schema(result, request.options)
+                result = _apply_output_schema(result, request.options, self.replies)
             except LeaseError:
                 raise
             except Exception as error:
@@ -130,6 +132,20 @@ class TurnRunner:
         if assignment.meter is not None and not assignment.is_stopped() and self.is_bystander(assignment.meter, result):
             raise Ended(OrphanedAttempt(assignment.fence, "out_of_memory"))
         return mask_result(result, attempt.access.mask)
+
+    def find_schema_error(self, result: TurnResult, options: RunOptions) -> str | None:
+        """Return why a reply does not satisfy the output schema, if that is the turn's only fault.
+
+        A reply that breaks only a `format` counts too, although its turn has completed.
+        """
+        if result.status is not TurnStatus.COMPLETED or "output_schema" not in options:
+            return result.error_message if result.error_code == "output_invalid" else None
+        try:  # The findings are cached, unless masking a secret or storing an excerpt has changed the text.
+            reason = self.replies.validate(options["output_schema"], result.output).format_error
+        except (InvalidRequest, Unavailable) as error:
+            log.warning("cannot check the formats of a valid reply: %s", error)
+            return None
+        return reason and f"the reply breaks a format of output_schema: {reason}"
 
     def _build_run_env(self, fence: RunFence, session: Session) -> dict[str, str]:
         """Build the environment variables that let the agent call OAH as this run."""
@@ -145,17 +161,6 @@ def join_replies(earlier: TurnResult, latest: TurnResult, options: RunOptions) -
     if not earlier.output or "output_schema" in options or latest.output_blob:
         return latest
     return replace(latest, output=f"{earlier.output}\n\n{latest.output}")
-
-
-def find_schema_error(result: TurnResult, options: RunOptions) -> str | None:
-    """Return why a reply does not satisfy the output schema, if that is the turn's only fault.
-
-    A reply that breaks only a `format` counts too, although its turn has completed.
-    """
-    if result.status is TurnStatus.COMPLETED and "output_schema" in options:
-        reason = find_format_error(result.output, options["output_schema"])
-        return reason and f"the reply breaks a format of output_schema: {reason}"
-    return result.error_message if result.error_code == "output_invalid" else None
 
 
 def end_follow_up(turn: FollowUp, earlier: TurnResult, latest: TurnResult, options: RunOptions) -> TurnResult:
@@ -245,12 +250,18 @@ def _terminate_waiting_turn(result: TurnResult, control: AgentControl, agent: Ag
     return replace(result, status=TurnStatus.TIMED_OUT, error_code=error.code, error_message=error.message)
 
 
-def _apply_output_schema(result: TurnResult, options: RunOptions) -> TurnResult:
+def _apply_output_schema(result: TurnResult, options: RunOptions, replies: ReplyValidator) -> TurnResult:
     """Reduce a completed turn's reply to its JSON, or fail the turn and keep the reply."""
     if "output_schema" not in options or result.status is not TurnStatus.COMPLETED:
         return result
     try:
-        return replace(result, output=extract_json(result.output, options["output_schema"]))
+        text = extract_json(result.output)
+        reason = replies.validate(options["output_schema"], text).error
     except ValueError as error:
-        reason = f"the reply does not satisfy output_schema: {error}"
-        return replace(result, status=TurnStatus.FAILED, error_code="output_invalid", error_message=reason)
+        reason = str(error)
+    except (InvalidRequest, Unavailable) as error:
+        return replace(result, status=TurnStatus.FAILED, error_code=error.code, error_message=error.message)
+    if reason is None:
+        return replace(result, output=text)
+    message = f"the reply does not satisfy output_schema: {reason}"
+    return replace(result, status=TurnStatus.FAILED, error_code="output_invalid", error_message=message)

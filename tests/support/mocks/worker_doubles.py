@@ -137,6 +137,7 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         ),
         "agents": None,
         "outcomes": Log(),
+        "replies": None,
         "recover": Scripted(__call__=[[]]),
         "promote": lambda: None,
         "claim_rules": claim_order.Rules(),

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
@@ -20,6 +19,7 @@ from oah.core.dialogue.launch import format_toml_file, merge_config
 from oah.core.dialogue.user_configuration import add_beneath
 from oah.core.model.sessions.project_config import ProjectFile
 from oah.core.model.sessions.settings_layout import SettingsLayout
+from oah.core.parsing.toml_file import read_as_json
 from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec
 
@@ -100,7 +100,7 @@ def _read_config(session: SessionFiles, layout: SettingsLayout) -> dict[str, Any
         else:
             with _locate(session.spec, layout, "config.toml").open() as file:
                 content = file.read(_MAX_FILE_BYTES)
-        return dict(json.loads(json.dumps(tomllib.loads(content.decode()), default=str)))
+        return read_as_json(content.decode())
     return {}
 
 

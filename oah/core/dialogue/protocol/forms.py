@@ -9,6 +9,7 @@ from typing import Any
 
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text, get_value, has_extension
 from oah.core.model.runs.question import Choice, DialogKind, Question
+from oah.core.parsing.plain_schema import is_plain
 from oah.core.parsing.structured_output import compile_schema
 from oah.errors import InvalidRequest
 
@@ -19,6 +20,7 @@ FORM_ACTIONS = (_SKIP.key, _DECLINE.key)
 """The keys of the choices that are not values of a field."""
 
 _UNMARKED_TEXT_FIELD = re.compile(r"(question_\d+)_custom")
+_MAX_MATCHED_CHARACTERS = 1_000
 _CONFIRMATION = {"type": "boolean"}
 _LIMITS = ("minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems", "pattern", "format")
 
@@ -148,10 +150,14 @@ def _get_limits(field: Json) -> dict[str, object]:
 
 
 def _check_limits(value: object, field: Json) -> None:
-    """Raise ValueError for a value outside the field's limits. A limit that is itself invalid is left to the server."""
+    """Raise ValueError for a value outside the field's limits. An invalid or costly limit is left to the server."""
     for name, limit in _get_limits(field).items():
-        try:  # Draft 7 also validates `format`.
-            validator = compile_schema({"$schema": "http://json-schema.org/draft-07/schema#", name: limit})
+        schema = {"$schema": "http://json-schema.org/draft-07/schema#", name: limit}  # Draft 7 validates `format`.
+        is_long_match = name == "pattern" and len(str(value)) > _MAX_MATCHED_CHARACTERS
+        if is_long_match or limit == "regex" or not is_plain(schema):
+            continue
+        try:
+            validator = compile_schema(schema)
         except ValueError:
             continue
         for error in validator.iter_errors(value):

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
 from oah.core.model.dispatch.lane import NAME_PATTERN
+from oah.core.model.ids import WorkspaceId
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.sessions.session import EnvValue, is_secret_name
 from oah.core.options import Permissions
@@ -48,6 +49,8 @@ class Rules:
     """For each known profile that uses a model, how its program reaches the model provider."""
     default_permissions: Mapping[str, Permissions] = field(default_factory=dict)
     """For each known profile that has permission levels, the effective level of a session that sets none."""
+    check_schema: Callable[[Mapping[str, Any], WorkspaceId], None] = lambda schema, workspace_id: None
+    """Compiles a workspace's JSON Schema within limits, and raises if that fails. By default, only the worker does."""
 
 
 def validate_text(text: str, *, field_name: str, limit: int, empty: bool = True) -> str:

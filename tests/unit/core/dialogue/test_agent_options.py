@@ -86,17 +86,17 @@ def test_mcp_server_may_use_sse_or_a_variable_in_its_url(server, refusing):
     ],
 )
 def test_json_is_found_in_a_reply(reply):
-    assert extract_json(reply, {"required": ["a"], "allOf": [{"$ref": "#"}]}) == '{"a": "```"}'
+    assert extract_json(reply) == '{"a": "```"}'
 
 
 @pytest.mark.parametrize(
     "reply",
-    ["", "Sorry.", '{"b": 1}', '{"a": NaN}', "[" * 50_000, 'Cut: {"b": {"a": 1}, ', '{"a": 1} or {"a": 2}'],
-    ids=range(7),
+    ["", "Sorry.", '{"a": NaN}', "[" * 50_000, 'Cut: {"b": {"a": 1}, ', '{"a": 1} or {"a": 2}'],
+    ids=range(6),
 )
 def test_invalid_reply_is_an_error(reply):
-    with pytest.raises(ValueError, match=r"JSON|required"):
-        extract_json(reply, {"required": ["a"]})
+    with pytest.raises(ValueError, match="JSON"):
+        extract_json(reply)
 
 
 @pytest.mark.parametrize(
@@ -110,14 +110,13 @@ def test_invalid_reply_is_an_error(reply):
 )
 def test_json_within_a_sentence_is_not_a_result(reply):
     with pytest.raises(ValueError, match="not JSON"):
-        extract_json(reply, {"type": "object"})
+        extract_json(reply)
 
 
 @pytest.mark.parametrize(
     "fields",
     [
         {"output_schema": {"type": "obejct"}},
-        {"output_schema": {"$ref": "urn:other"}},
         {"attachments": [{"name": "../a"}]},
         {"attachments": [{"name": "a", "data": "not base64!"}]},
     ],
@@ -183,6 +182,15 @@ def test_form_asks_again_with_the_reason(field, wrong, reason, right):
         form.answer(wrong)
     assert reason in form.question.text.splitlines()[0]
     assert form.answer(right)["action"] == "accept"
+
+
+@pytest.mark.parametrize(
+    ("limit", "answer"),
+    [({"pattern": r"^\p{L}{1,100}$"}, "1"), ({"pattern": "^a$"}, "b" * 1_001), ({"format": "regex"}, "(")],
+    ids=["pattern", "answer", "format"],
+)
+def test_form_leaves_a_costly_limit_to_the_server(limit, answer):
+    assert fill_form({"a": {**TEXT, **limit}}, [answer]) == {"a": answer}
 
 
 def test_form_shows_the_default_and_limits():

@@ -1,0 +1,1 @@
+"""Evaluate callers' JSON Schemas in disposable processes."""
