@@ -102,6 +102,12 @@ class LimitReached(RequestError):
         self.retry_after = retry_after
 
 
+class OverAllowance(LimitReached):
+    """The workspace holds too many requests open in one API process. The request had no effect, and can be repeated."""
+
+    code = "too_many_held_requests"
+
+
 class LeaseError(OahError):
     """The caller no longer holds the lease, and must stop without writing."""
 
@@ -166,6 +172,10 @@ class Backpressure(Unavailable):
     """Redis rejected a write because it is over maxmemory. The relay enqueues affected runs later."""
 
     code = "backpressure"
+
+
+class AtCapacity(Unavailable):
+    """The API process has no place for another held request. The request had no effect."""
 
 
 class Broken(OahError):

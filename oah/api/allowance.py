@@ -15,8 +15,8 @@ from weakref import WeakValueDictionary
 from starlette.concurrency import run_in_threadpool
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy.access.allowance import COSTS, OVER_ALLOWANCE, Capacity, Hold, Resource, Verdict, decide
-from oah.errors import LimitReached, OahError, Unavailable
+from oah.core.policy.access.allowance import COSTS, Capacity, Hold, Resource, Verdict, decide
+from oah.errors import AtCapacity, OahError, OverAllowance
 from oah.ports.telemetry import Telemetry
 
 T = TypeVar("T")
@@ -39,18 +39,6 @@ class Holder:
     follows_429: bool = True
 
 
-class AllowanceRefusal(OahError):
-    """The allowance has no place for a request."""
-
-
-class _OverShare(AllowanceRefusal, LimitReached):
-    code = OVER_ALLOWANCE
-
-
-class _NoPlace(AllowanceRefusal, Unavailable):
-    pass
-
-
 class Allowance:
     """Thread-safe registry of the process's held requests."""
 
@@ -69,7 +57,7 @@ class Allowance:
     def hold(self, holder: Holder, kind: Hold) -> Iterator[None]:
         """Count a request for the duration of the block.
 
-        Raises `LimitReached` if the workspace is over its share, or `Unavailable` if others have filled the process.
+        Raises `OverAllowance` if the workspace is over its share, or `AtCapacity` if others have filled the process.
         """
         with self._lock:
             self._admit(holder, kind)
@@ -104,16 +92,16 @@ class Allowance:
         self._telemetry.gauge("oah_held_requests", self._requests[kind], kind=kind.value)
 
 
-def _build_refusal(holder: Holder, resource: Resource, verdict: Verdict) -> AllowanceRefusal:
+def _build_refusal(holder: Holder, resource: Resource, verdict: Verdict) -> OahError:
     message = f"this API process is short of {resource}"
     hint = "send the request again later, or add API processes"
     if verdict is Verdict.OVER_SHARE:
         message += ", and the workspace's open streams, waits, terminals and transfers have used up its share"
         hint = "close some of them, or send the request again later"
         if holder.follows_429:
-            return _OverShare(message, hint=hint, retry_after=RETRY_AFTER)
+            return OverAllowance(message, hint=hint, retry_after=RETRY_AFTER)
     if resource is Resource.READERS:
-        return _NoPlace(message, code="too_many_readers", hint=hint, retry_after=RETRY_AFTER)
+        return AtCapacity(message, code="too_many_readers", hint=hint, retry_after=RETRY_AFTER)
     if resource is Resource.VIEWERS:
-        return _NoPlace(message, code="too_many_viewers", hint=hint, retry_after=RETRY_AFTER)
-    return _NoPlace(message, hint=hint, retry_after=RETRY_AFTER)
+        return AtCapacity(message, code="too_many_viewers", hint=hint, retry_after=RETRY_AFTER)
+    return AtCapacity(message, hint=hint, retry_after=RETRY_AFTER)

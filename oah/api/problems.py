@@ -15,11 +15,11 @@ from pydantic import BaseModel, ValidationError
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
-from oah.api.allowance import AllowanceRefusal
 from oah.core import documents
 from oah.core.specs.bounded import MAX_ERRORS
 from oah.core.specs.faults import fault_message, shorten_name, summarize_faults
 from oah.errors import (
+    AtCapacity,
     Conflict,
     Forbidden,
     InvalidField,
@@ -27,6 +27,7 @@ from oah.errors import (
     LimitReached,
     NotFound,
     OahError,
+    OverAllowance,
     PayloadTooLarge,
     RequestError,
     Unauthorized,
@@ -156,7 +157,7 @@ def install(app: FastAPI) -> None:
     async def _handle_oah_error(_: Request, error: OahError) -> Response:
         _drop_tracebacks(error)
         refusal = error_response(error)
-        if isinstance(error, AllowanceRefusal):
+        if isinstance(error, OverAllowance | AtCapacity):
             refusal.headers["connection"] = "close"  # An idle connection would keep its descriptor.
         return refusal
 
@@ -164,7 +165,7 @@ def install(app: FastAPI) -> None:
     async def _invalid_field(_: Request, error: InvalidField) -> Response:
         _drop_tracebacks(error)
         faults = [{"field": f"body.{error.field}", "message": error.reason}]
-        return response(422, error.code, error.message, errors=faults)
+        return response(422, error.code, f"body.{error.message}", errors=faults)
 
     @app.exception_handler(RequestValidationError)
     async def _invalid(request: Request, error: RequestValidationError) -> Response:

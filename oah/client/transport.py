@@ -32,7 +32,6 @@ from oah.client.patience import Outage, get_budget
 from oah.client.sent_requests import get_sent_requests
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.core.parsing.retry_after import parse_retry_after
-from oah.core.policy.access.allowance import OVER_ALLOWANCE
 from oah.errors import (
     AgentError,
     Backpressure,
@@ -44,6 +43,7 @@ from oah.errors import (
     LimitReached,
     NotFound,
     OahError,
+    OverAllowance,
     PayloadTooLarge,
     RequestError,
     Unauthorized,
@@ -100,7 +100,7 @@ def error_from_response(response: httpx.Response) -> OahError:
 
 def _is_retryable(response: httpx.Response) -> bool:
     if response.status_code == 429:
-        return _parse_problem(response).get("code") == OVER_ALLOWANCE
+        return _parse_problem(response).get("code") == OverAllowance.code
     return response.status_code in RETRYABLE_STATUSES
 
 
@@ -364,7 +364,7 @@ def _issue_warnings(response: httpx.Response) -> None:
 
 def plan_allowance_pause(failure: LimitReached, tries: int) -> float:
     """Return the seconds to wait after `too_many_held_requests`. Raise any other limit, which waiting does not lift."""
-    if failure.code != OVER_ALLOWANCE:
+    if failure.code != OverAllowance.code:
         raise failure
     wait = failure.retry_after
     return compute_retry_delay(tries, retry_after=None if wait is None else wait.total_seconds())

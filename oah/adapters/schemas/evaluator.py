@@ -24,8 +24,7 @@ from weakref import WeakValueDictionary
 import oah
 from oah.core.model.ids import WorkspaceId
 from oah.core.parsing.structured_output import Findings
-from oah.core.policy.access.allowance import OVER_ALLOWANCE
-from oah.errors import InvalidField, InvalidRequest, LimitReached, Unavailable
+from oah.errors import InvalidField, InvalidRequest, OverAllowance, Unavailable
 from oah.ports.telemetry import Telemetry
 
 COMPILE_CPU_SECONDS = 2
@@ -65,7 +64,7 @@ class SchemaEvaluator:
         self._compilers = threading.Semaphore(MAX_COMPILERS)
 
     def check(self, schema: Mapping[str, Any], workspace_id: WorkspaceId) -> None:
-        """Compile a new run's schema. Raises `InvalidRequest`, `LimitReached` or `Unavailable`."""
+        """Compile a new run's schema. Raises `InvalidRequest`, `OverAllowance` or `Unavailable`."""
         job = json.dumps([schema, None]).encode()
         if _digest(job) in self._results:
             findings = self._evaluate(job, COMPILE_CPU_SECONDS)
@@ -90,9 +89,8 @@ class SchemaEvaluator:
             queue = self._queues.setdefault(workspace_id, _Queue())
         if not queue.places.acquire(timeout=max(queue.since + BURST_SECONDS - time.monotonic(), 0)):
             self._telemetry.count("oah_schema_evaluations_total", outcome="refused")
-            raise LimitReached(
+            raise OverAllowance(
                 "too many of the workspace's requests are waiting for their output_schema to be compiled",
-                code=OVER_ALLOWANCE,
                 hint="send the request again later, or use a simpler schema",
                 retry_after=timedelta(seconds=COMPILE_CPU_SECONDS),
             )

@@ -14,7 +14,6 @@ from pydantic import Field
 from starlette.concurrency import run_in_threadpool
 from starlette.responses import PlainTextResponse, Response
 
-from oah.api.allowance import AllowanceRefusal
 from oah.api.auth import Caller, Principal, needs_scope, needs_scope_or_parent, require_same_origin, require_scope
 from oah.api.dependencies.holds import find_holder
 from oah.api.dependencies.mailbox_access import WorkspaceParam, resolve_caller_workspace
@@ -32,7 +31,7 @@ from oah.core.policy.access.allowance import Hold
 from oah.core.policy.delegation.conversations import Conversation
 from oah.core.policy.delegation.tools import Tool
 from oah.core.specs.base import Body
-from oah.errors import RequestError
+from oah.errors import OverAllowance, RequestError
 from oah.ports.store.delegation import Pending
 from oah.services.delegation.key_tools import KeyTools
 from oah.services.delegation.session_tools import SessionTools
@@ -105,7 +104,7 @@ async def serve_mcp(
     try:
         text = await _call_tool(request, state, caller, tools, tool, arguments)
         outcome = "ok"
-    except AllowanceRefusal:
+    except OverAllowance:
         raise
     except RequestError as error:
         text = f"{error.message} ({error.hint})" if error.hint else error.message

@@ -9,7 +9,6 @@ from fastapi import APIRouter, Header, Request
 from pydantic import Field
 from starlette.responses import Response
 
-from oah.api.allowance import AllowanceRefusal
 from oah.api.auth import Caller, Principal, needs_mailbox_access, needs_scope, require_scope
 from oah.api.dependencies.holds import hold_thread
 from oah.api.dependencies.mailbox_access import build_sender, resolve_caller_workspace
@@ -26,7 +25,7 @@ from oah.core.model.messaging.message import AgentMessage, MessageMode, MessageS
 from oah.core.model.runs.event import Event, EventType
 from oah.core.model.sessions.session import Session
 from oah.core.specs.base import Body, Number
-from oah.errors import InvalidRequest, NotFound, RequestError
+from oah.errors import AtCapacity, InvalidRequest, NotFound, OverAllowance, RequestError
 from oah.ports.store.messaging.agent_messages import MessageFilter
 from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, OutgoingMessage, SendReceipt
 from oah.services.messaging import wake
@@ -93,7 +92,8 @@ def send_session_message(
     if sent.duplicate:
         headers["idempotent-replayed"] = "true"
     if sent.notify_worker is not None and not sent.duplicate:
-        with suppress(AllowanceRefusal), hold_thread(request):  # The message is stored, so only the wait is refused.
+        # The message is stored, so only the wait can be refused.
+        with suppress(OverAllowance, AtCapacity), hold_thread(request):
             _wait_for_steer_result(api_state, sent, session.id)
     found = api_state.context.store.agent_messages.get_agent_message(sent.message_id, None)
     document = message_document(found)

@@ -256,12 +256,11 @@ def _apply_output_schema(result: TurnResult, options: RunOptions, replies: Reply
         return result
     try:
         text = extract_json(result.output)
-        reason = replies.validate(options["output_schema"], text).error
+        if (reason := replies.validate(options["output_schema"], text).error) is None:
+            return replace(result, output=text)
     except ValueError as error:
         reason = str(error)
     except (InvalidRequest, Unavailable) as error:
         return replace(result, status=TurnStatus.FAILED, error_code=error.code, error_message=error.message)
-    if reason is None:
-        return replace(result, output=text)
     message = f"the reply does not satisfy output_schema: {reason}"
     return replace(result, status=TurnStatus.FAILED, error_code="output_invalid", error_message=message)

@@ -42,6 +42,7 @@ def test_submit_compiles_only_an_unusual_schema_in_a_process_and_only_once(site,
     def submit(schema):
         site.client.submit(site.session, "x", output_schema=schema, delay=3600)
 
+    site.open_session()
     submit({"type": "object", "properties": {"id": {"pattern": r"^\d{4}$"}}})
     with pytest.raises(PayloadTooLarge):
         submit({"$ref": "#", "title": "x" * 2**21})
@@ -55,11 +56,12 @@ def test_submit_compiles_only_an_unusual_schema_in_a_process_and_only_once(site,
 
 @pytest.mark.parametrize("schema", [{"type": "obejct"}, {"$ref": "urn:other"}], ids=["plain", "other"])
 def test_invalid_schema_is_an_invalid_field(site, schema):
+    site.open_session()
     url, key = site.command_env["OAH_API_URL"], site.command_env["OAH_API_KEY"]
     body, headers = {"input": "x", "output_schema": schema}, {"authorization": f"Bearer {key}"}
     response = httpx.post(f"{url}/v1/sessions/{site.session}/runs", json=body, headers=headers, timeout=90)
     assert (response.status_code, response.json()["errors"][0]["field"]) == (422, "body.output_schema")
-    assert response.json()["detail"].startswith("output_schema: not a valid JSON Schema")
+    assert response.json()["detail"].startswith("body.output_schema: not a valid JSON Schema")
 
 
 def test_memory_is_limited(schemas, monkeypatch):

@@ -24,7 +24,7 @@ from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher, create_key_file, sign_rs256
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
-from oah.api.allowance import AllowanceRefusal, Holder
+from oah.api.allowance import Holder
 from oah.api.app import create_app
 from oah.api.context import ApiContext
 from oah.api.server import Server
@@ -36,7 +36,7 @@ from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.policy.access.admission import Rules
 from oah.core.policy.access.allowance import Hold
-from oah.errors import Unavailable
+from oah.errors import AtCapacity, OverAllowance, Unavailable
 from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
 from oah.runtime.group_commit import GroupCommit
 from oah.runtime.mailbox_watcher import MailboxWatcher
@@ -253,7 +253,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
 
 def fill_allowance(stack: ExitStack, api: Deployment, kind: Hold, *, workspace_id: Any) -> None:
     """Hold requests of a workspace until it is refused, and release them when the stack closes."""
-    with suppress(AllowanceRefusal):
+    with suppress(OverAllowance, AtCapacity):
         while True:
             stack.enter_context(api.state.allowance.hold(Holder(workspace_id=workspace_id), kind))
 

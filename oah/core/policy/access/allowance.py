@@ -12,9 +12,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-OVER_ALLOWANCE = "too_many_held_requests"
-"""The error code for the largest user. Its request had no effect, so a client may repeat it."""
-
 REQUEST_THREADS = 56
 """The API's threads for blocking work. Held requests may take all but eight."""
 
