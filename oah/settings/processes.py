@@ -67,7 +67,7 @@ class WorkerSettings(Section):
     waiting: int | None = Field(default=None, ge=0)
     """Number of runs that can wait for an answer without using a slot.
 
-    Each further one reduces the capacity for new runs. Defaults to eight times `slots`.
+    Each further one reduces the capacity for its workspace's new runs. Defaults to eight times `slots`.
     """
     wait_timeout_seconds: float = Field(default=86_400, gt=0)
     """Maximum wait for the answer to an agent's question. Profiles can override it."""

@@ -76,7 +76,7 @@ class WorkerRules:
     stuck: timedelta = timedelta(minutes=1)
     """Time without progress after which a dispatch loop fails the liveness check."""
     waiting: int = 64
-    """Runs allowed to wait without a slot. Each additional one reduces the capacity for new runs."""
+    """Runs allowed to wait without a slot. Each additional one reduces the capacity for its workspace."""
     output_bytes: int = 1152 * 1024
     """Maximum bytes of `run.output` event text per attempt. It covers the head, notices and tail of one turn."""
     home_wait: timedelta = timedelta(minutes=1)

@@ -89,6 +89,7 @@ def send_heartbeat(
         cordon=cordon,
         waiting=room.waiting_count,
         limits=room.find_limits(),
+        crowding=room.find_crowding(),
         expected_memory=room.memory.estimates,
         reserved=context.claim_rules.subagent_reserve,
         key_ids=tuple(sorted(context.key_ids())),

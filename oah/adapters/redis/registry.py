@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, fields
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -15,7 +15,7 @@ from oah.adapters.redis.recent_reports import RecentReports
 from oah.adapters.redis.scripts import Value
 from oah.core.model.dispatch.breaker import Avoidance, WorkerFault
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.fleet.capacity import Limit, Room
+from oah.core.model.fleet.capacity import Crowding, Limit, Room
 from oah.core.model.fleet.cordon import Cordon
 from oah.core.model.fleet.protection import Protection
 from oah.core.model.fleet.resources import SessionLoad
@@ -162,7 +162,8 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "load_ratio": worker.load_ratio,
         "disk_ratio": worker.disk_ratio,
         "waiting": worker.waiting,
-        "limits": {profile: (room.runs, room.limit) for profile, room in worker.limits.items()},
+        "limits": _encode_limits(worker.limits),
+        "crowding": worker.crowding and (dict(worker.crowding.waiting), _encode_limits(worker.crowding.other_limits)),
         "expected_memory": dict(worker.expected_memory),
         "reserved": worker.reserved,
         "suspects": worker.suspects,
@@ -218,7 +219,8 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         disk_ratio=float(data.get("disk_ratio", 0.0)),
         cordon=_decode_cordon(data),
         waiting=int(data.get("waiting", 0)),
-        limits={str(profile): _decode_room(*room[:2]) for profile, room in data.get("limits", {}).items()},
+        limits=_decode_limits(data.get("limits", {})),
+        crowding=_decode_crowding(*data["crowding"][:2]) if data.get("crowding") else None,
         expected_memory={str(profile): int(size) for profile, size in data.get("expected_memory", {}).items()},
         reserved=int(data.get("reserved", 0)),
         suspects=int(data.get("suspects", 0)),
@@ -228,6 +230,18 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         avoidances=tuple(map(_decode_avoidance, data.get("avoidances", ()))),
         protection=_decode_protection(data.get("protection")),
     )
+
+
+def _encode_limits(limits: Mapping[str, Room]) -> dict[str, Any]:
+    return {profile: (room.runs, room.limit) for profile, room in limits.items()}
+
+
+def _decode_limits(document: dict[str, Any]) -> dict[str, Room]:
+    return {str(profile): _decode_room(*room[:2]) for profile, room in document.items()}
+
+
+def _decode_crowding(waiting: dict[str, Any], limits: dict[str, Any]) -> Crowding:
+    return Crowding({WorkspaceId(name): int(count) for name, count in waiting.items()}, _decode_limits(limits))
 
 
 def _decode_avoidance(document: dict[str, Any]) -> Avoidance:

@@ -80,6 +80,8 @@ class ClaimRequest:
     """Among the worker's parked sessions, claim only those with pending work in class `resume`."""
     avoided: tuple[tuple[Lane, WorkspaceId], ...] = ()
     """The workspaces whose ready sessions the worker leaves to its peers, each with the lane in which it does so."""
+    barred: tuple[tuple[WorkspaceId, ReadyClass], ...] = ()
+    """The classes in which a workspace gets no new run, in any lane. A parked session can still resume."""
 
 
 @record

@@ -9,6 +9,7 @@ from functools import partial
 
 from oah.core import documents
 from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fleet.capacity import Limit
 from oah.core.model.fleet.problem import HeldRuns, Problem, ProblemKind, Severity
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.monitoring import problems as policy
@@ -55,7 +56,13 @@ def list_problems(store: Store, broker: Broker, workspace_id: WorkspaceId | None
         *(_find_unserved_lanes(queues, state, facts.now) if workspace_id is None else ()),
     ]
     explained = {(each.pool, _CAUSES_OF_WAITS.get(each.kind)) for each in found}
-    found += [each for each in _find_long_waits(queues, facts, state) if (each.pool, each.cause) not in explained]
+    crowded = _find_crowded_runs(queues, state)
+    found += (
+        policy.describe_crowding(store.access.get_workspace(workspace).name, pool, waiting, ages, facts.now)
+        for (workspace, pool, waiting), ages in crowded.items()
+    )
+    waits = _find_long_waits(queues, facts, state, {run_id for ages in crowded.values() for run_id in ages})
+    found += [each for each in waits if (each.pool, each.cause) not in explained]
     graded = (policy.grade_failures(each, facts.endings) for each in found)
     return sorted(graded, key=lambda each: (_RANKS[each.kind], -each.runs, each.culprit))
 
@@ -138,11 +145,27 @@ def _format_worker_cure(lane: Lane, state: DispatchState) -> str:
     return format_command("worker", "uncordon", name) if name else format_command("worker", "run", "--pool", lane.pool)
 
 
-def _find_long_waits(queues: QueueDiagnosis, facts: ProblemFacts, state: DispatchState) -> Iterator[Problem]:
+def _find_crowded_runs(
+    queues: QueueDiagnosis, state: DispatchState
+) -> dict[tuple[WorkspaceId, str, int], dict[RunId, timedelta]]:
+    """Group the long waits that a workspace's own waiting runs cause, by workspace, pool and the number of those."""
+    groups: dict[tuple[WorkspaceId, str, int], dict[RunId, timedelta]] = defaultdict(dict)
+    for each in queues.found.waiting:
+        if each.run_id is not None and Limit.WAITING in queues.reasons[each.run_id].data.get("limited_by", ()):
+            run = queues.details[each.run_id]
+            workspace_id, pool = run.workspace_id, run.lane.pool
+            if workspace_id and (waiting := policy.count_charged_runs(state.workers, workspace_id, pool)):
+                groups[workspace_id, pool, waiting][each.run_id] = each.age
+    return groups
+
+
+def _find_long_waits(
+    queues: QueueDiagnosis, facts: ProblemFacts, state: DispatchState, explained: set[RunId]
+) -> Iterator[Problem]:
     """Yield one problem for each pool and shortage. It is a flood if one workspace causes the lack of slots."""
     groups: dict[tuple[str, WaitCode], dict[RunId, timedelta]] = defaultdict(dict)
     for each in queues.found.waiting:
-        if each.run_id is not None and (code := queues.reasons[each.run_id].code) in _SHORTAGES:
+        if each.run_id and each.run_id not in explained and (code := queues.reasons[each.run_id].code) in _SHORTAGES:
             groups[queues.details[each.run_id].lane.pool, code][each.run_id] = each.age
     flood = facts.backlog if facts.backlog and facts.backlog.is_flood else None
     for (pool, code), ages in groups.items():

@@ -120,6 +120,7 @@ def _explain_waits(runs: Mapping[RunId, WaitDetails], at: DispatchState) -> dict
         waiting.View(
             status=RunStatus.QUEUED,
             lane=facts.lane,
+            workspace_id=facts.workspace_id,
             deferred=facts.deferred,
             due_at=facts.due_at,
             retried=facts.retried,

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 
-from oah.core.model.fleet.capacity import Limit, Offer, Room
+from oah.core.model.fleet.capacity import Crowding, Limit, Offer, Room
 from oah.core.policy.fleet import capacity
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
@@ -36,8 +37,23 @@ class RoomMeter:
         return len(self._waiting)
 
     def find_limits(self) -> dict[str, Room]:
-        """Return the room of each profile that is limited by memory or by waiting runs, rather than by idle slots."""
-        return {profile: room for profile, room in self._compute_rooms(self._read_view()).items() if room.limit}
+        """Return the room of each profile that is limited by memory or by waiting runs, rather than by idle slots.
+
+        That is the room of the workspace with the most waiting runs.
+        """
+        return self._find_limits(self._read_view())
+
+    def find_crowding(self) -> Crowding | None:
+        """Return the workspaces that are charged for waiting runs, if there are any, and the others' limits."""
+        if not (charges := self._waiting.compute_charges()):
+            return None
+        counts = self._waiting.count_by_workspace()
+        view = self._read_view()
+        others = self._find_limits(replace(view, waiting_limit=view.waiting))
+        return Crowding({workspace_id: counts[workspace_id] for workspace_id in charges}, others)
+
+    def _find_limits(self, view: capacity.View) -> dict[str, Room]:
+        return {profile: room for profile, room in self._compute_rooms(view).items() if room.limit}
 
     def count_fitting_agents(self, profiles: Iterable[str]) -> dict[str, int]:
         """Return how many more agents fit in memory, for those of the profiles whose needs are known."""

@@ -9,13 +9,14 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.policy.dispatch.claim_order import Order, Rules, View, build_claim_order
+from oah.core.policy.dispatch.claim_order import Order, View, build_claim_order
 from oah.core.policy.fleet.capacity import count_excess_waiting
+from oah.core.policy.fleet.waiting_charges import ClaimLimit, limit_claim
 from oah.core.policy.scaling.single_use import prefer_begun_work
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, ClaimRequest
@@ -93,6 +94,8 @@ class Claimer:
         self._in_flight: _InFlight | None = None
         self._retry_at = self._backoff = 0.0
         self._more = False
+        self._passed_over = False
+        """Whether the last claim passed over a workspace, whose ready sessions send no further wake token."""
         self._stepping = False
         self._claim_count = 0
         """Rotates lane and class order. The lease table's counter is unsuitable because it also counts releases."""
@@ -130,8 +133,9 @@ class Claimer:
         return self._more and not self._shares.mixed
 
     def max_idle_slots(self) -> int:
-        """Return the most slots that could be idle at once."""
-        return self._context.rules.slots - (0 if self._parents_wait else self._excess_waiting)
+        """Return the most slots that could be idle at once for every workspace. Children may use all slots."""
+        excess = count_excess_waiting(self._waiting.load, self._context.rules.waiting)
+        return self._context.rules.slots - (0 if self._waiting.child_wait_count else excess)
 
     # --- from other threads ---
 
@@ -147,7 +151,7 @@ class Claimer:
         """Handle a freed slot. `skipping_lanes` means that the listener was not watching every lane."""
         if self.has_backlog and self._work_available.is_set():
             self._wake()
-        elif self._more or skipping_lanes or self._shares.mixed:
+        elif self._more or self._passed_over or skipping_lanes or self._shares.mixed:
             self.notify_work()
 
     def claim_capacity(self) -> int:
@@ -162,33 +166,19 @@ class Claimer:
         return not (self.stopped or self.cordoned or self.draining or self.under_pressure)
 
     def new_run_capacity(self) -> int:
-        """Return how many new runs may start, given idle slots, unsettled outcomes and excess waiting runs."""
+        """Return how many new runs may start, given idle slots and unsettled outcomes, before any charge."""
         if not self.accepting:
             return 0
-        idle = self._slots.idle if self._parents_wait else self._available_slots
+        idle = self._slots.idle
         # Limit active runs plus unsettled outcomes to twice the slots, so that one batch can commit while the next
         # runs. In measurements, limiting them to the slot count halved the batch size.
         capacity = self._context.rules.slots + idle - self.unsettled()
         return max(min(idle, capacity), 0)
 
     @property
-    def _available_slots(self) -> int:
-        """Idle slots minus the number of waiting runs over the limit."""
-        return self._slots.idle - self._excess_waiting
-
-    @property
-    def _excess_waiting(self) -> int:
-        return count_excess_waiting(self._waiting.load, self._context.rules.waiting)
-
-    @property
-    def _parents_wait(self) -> bool:
-        """Whether waiting runs exceed the limit and include parents, whose children must still be allowed to start."""
-        return self._excess_waiting > 0 and self._waiting.child_wait_count > 0
-
-    @property
     def _should_grow(self) -> bool:
-        """Whether opening slots would help. It would not while excess waiting runs block new ones."""
-        return self.accepting and self.may_open() and not self._excess_waiting
+        """Whether opening slots would help."""
+        return self.accepting and self.may_open()
 
     def lanes(self) -> tuple[Lane, ...]:
         """Return the lanes whose wake tokens would make the worker start a run or open more slots."""
@@ -248,9 +238,11 @@ class Claimer:
             can_take_suspect = self._table.suspects == 0
             resumes_only = self.new_run_capacity() <= 0
             share = LaneShare((), want) if resumes_only else self._shares.next(want)
-            sessions, idle, rules = self._plan_claim(share, want)
-            view = View(share.lanes, idle, can_take_suspect, self.takes_released)
-            order = build_claim_order(view, rules, counter=self._claim_count)
+            plan = self._plan_claim(share, want)
+            sessions = plan.sessions
+            self._passed_over = bool(plan.barred)
+            view = View(share.lanes, want, can_take_suspect, self.takes_released)
+            order = build_claim_order(view, self._context.claim_rules, counter=self._claim_count)
             if order:
                 order, sessions = self._limit_claim(order, sessions)
                 self._more = self._more and bool(order)
@@ -266,6 +258,7 @@ class Claimer:
                 suspect_place=can_take_suspect,
                 resumes_only=resumes_only,
                 avoided=self._context.avoided.claims,
+                barred=plan.barred,
             )
             self._in_flight = _InFlight(request, self._context.clock.boottime())
         in_flight = self._in_flight
@@ -279,21 +272,20 @@ class Claimer:
         lanes = set(self._context.all_lanes)
         return prefer_begun_work(tuple(pick for pick in order if pick[0] in lanes)), 1
 
-    def _plan_claim(self, share: LaneShare, idle: int) -> tuple[int, int, Rules]:
-        """Return the session count, idle slot count and ordering rules for a claim.
+    def _plan_claim(self, share: LaneShare, idle: int) -> ClaimLimit:
+        """Return the session count of a claim, and the workspaces whose waiting runs leave them no room.
 
         Reserved slots are left for subagents in the next claim, unless an agent would not fit without them.
         """
-        rules = self._context.claim_rules
-        if not share.lanes:
-            return share.want, idle, rules
-        weight, left = self._shares.weight(share.lanes[0].profile), self._available_slots
-        if self._parents_wait:
-            if weight > left:
-                return share.want, idle, replace(rules, subagent_reserve=idle)
-            idle = min(idle, left)
-        rest = idle - rules.subagent_reserve
-        return (idle // weight if rest <= 0 else max(rest // weight, 1)), idle, rules
+        reserve = self._context.claim_rules.subagent_reserve
+        weight = self._shares.weight(share.lanes[0].profile) if share.lanes else 1
+        rest = idle - reserve
+        sessions = max(rest // weight, 1) if share.lanes and rest > 0 else share.want
+        if not (charges := self._waiting.compute_charges()):
+            return ClaimLimit(sessions)
+        parents = self._waiting.list_workspaces_with_parents()
+        limit = limit_claim(charges, parents, idle=self._slots.idle, weight=weight, reserve=reserve)
+        return ClaimLimit(max(min(sessions, limit.sessions), 1), limit.barred)
 
     def _handle_reply(self, reply: ClaimReply, owned: Sequence[ClaimedSession]) -> None:
         assert self._in_flight is not None

@@ -38,7 +38,7 @@ class QuestionRecorder:
 
     def announce(self, item: SuspendedAttempt) -> None:
         """Count a run as waiting before its question is recorded, so that no new run takes its place. Thread-safe."""
-        self._waiting.announce(item.fence.session_id)
+        self._waiting.announce(item.assignment)
 
     def queue_answer(self, answered: AutoAnswer) -> None:
         """Queue an automatic answer for recording. Thread-safe."""

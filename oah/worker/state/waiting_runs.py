@@ -12,12 +12,14 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections import Counter
 from collections.abc import Callable
 from datetime import timedelta
 
-from oah.core.model.ids import SessionId
+from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.run import ReadyClass
 from oah.core.model.runs.step import MESSAGE_WAIT
+from oah.core.policy.fleet.waiting_charges import compute_charges
 from oah.errors import Conflict, LeaseError, NotFound
 from oah.ports.broker.protocol import EnsureRequest
 from oah.ports.store.runs.questions import TERMINAL_ACTOR
@@ -52,7 +54,7 @@ class WaitingRuns:
         self._lent: dict[SessionId, Assignment] = {}
         """Runs waiting for their children. Their turns continue in threads that hold no slot."""
         self._child_wait_numbers: dict[SessionId, int] = {}
-        self._announced: set[SessionId] = set()
+        self._announced: dict[SessionId, Assignment] = {}
         """Sessions whose run has left its slot, and whose question is not yet stored."""
         self._enqueued_at: dict[SessionId, float] = {}
         self._off_screen: set[SessionId] = set()
@@ -64,20 +66,20 @@ class WaitingRuns:
 
     # --- registry ---
 
-    def announce(self, session_id: SessionId) -> None:
+    def announce(self, assignment: Assignment) -> None:
         """Count a run that is about to leave its slot with a question, until `put` or `withdraw`."""
         with self._lock:
-            self._announced.add(session_id)
+            self._announced[assignment.fence.session_id] = assignment
 
     def withdraw(self, session_id: SessionId) -> None:
         """Stop counting an announced run whose question SQL refused."""
         with self._lock:
-            self._announced.discard(session_id)
+            self._announced.pop(session_id, None)
 
     def put(self, assignment: Assignment) -> None:
         """Add a run whose question has been stored in SQL."""
         with self._lock:
-            self._announced.discard(assignment.fence.session_id)
+            self._announced.pop(assignment.fence.session_id, None)
             self._waiting[assignment.fence.session_id] = assignment
 
     def add_child_wait(self, assignment: Assignment, number: int) -> None:
@@ -150,6 +152,22 @@ class WaitingRuns:
         """The number of runs that count against the waiting limit, including the announced ones."""
         with self._lock:
             return len(self._announced) + len(self._waiting) + len(self._ending) + len(self._lent)
+
+    def count_by_workspace(self) -> Counter[WorkspaceId]:
+        """Return each workspace's part of `load`."""
+        with self._lock:
+            groups = (self._announced, self._waiting, self._ending, self._lent)
+            return Counter(each.started.session.workspace_id for group in groups for each in group.values())
+
+    def list_workspaces_with_parents(self) -> set[WorkspaceId]:
+        """Return the workspaces that have a run waiting for its children."""
+        with self._lock:
+            return {each.started.session.workspace_id for each in self._lent.values()}
+
+    def compute_charges(self) -> dict[WorkspaceId, int]:
+        """Return the idle slots that each workspace must leave free for its waiting runs, where there are any."""
+        limit = self._context.rules.waiting
+        return compute_charges(self.count_by_workspace(), limit) if self.load > limit else {}
 
     def __len__(self) -> int:
         with self._lock:

@@ -437,3 +437,13 @@ def test_claim_leaves_an_avoided_workspace_to_other_workers(broker_driver: Broke
     reply = broker_driver.claim(want=5, avoided=((LANE, "a"), (Lane("gpu", "shell"), "b")))
     assert ([each.session_id for each in reply.sessions], reply.more_left) == (["s2", "s3"], False)
     assert [each.session_id for each in broker_driver.claim(W2, want=5).sessions] == ["s1"]
+
+
+def test_claim_passes_over_a_workspace_only_in_its_barred_classes(broker_driver: BrokerDriver) -> None:
+    broker_driver.free("warm", broker_driver.take("warm", ws="a"), TargetPlacement.PARKED)
+    for session, workspace in (("warm", "a"), ("s1", "a"), ("s2", "b")):
+        broker_driver.enqueue_run(session, ws=workspace)
+    broker_driver.enqueue_run("child", ws="a", cls=ReadyClass.SUBAGENT)
+    reply = broker_driver.claim(want=5, barred=(("a", ReadyClass.INTERACTIVE),))
+    assert ({each.session_id for each in reply.sessions}, reply.more_left) == ({"s2", "child"}, False)
+    assert {each.session_id for each in broker_driver.claim(want=5).sessions} == {"warm", "s1"}

@@ -1,8 +1,11 @@
 """Test workspace recovery settings, wait reasons and diagnosis over HTTP."""
 
+import sqlite3
+from contextlib import closing
 from datetime import timedelta
 
-from oah.core.model.ids import SessionId
+from oah.core.model.fleet.capacity import Crowding, Limit, Room
+from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.sessions.session import HoldReason
 from oah.services.monitoring.problems import list_problems
 from tests.support import eventually
@@ -84,3 +87,18 @@ def test_paused_pool_without_workers_is_no_problem(api):
         eventually(lacks_workers)
         assert http.post("/v1/pauses", json={"kind": "pool", "name": "default"}).is_success
         eventually(lambda: not lacks_workers())
+
+
+def test_only_the_workspace_with_the_waiting_runs_lacks_room_and_is_named(api):
+    crowding = Crowding({WorkspaceId("default"): 26}, other_limits={})
+    api.report_worker(slots=3, busy=0, waiting=26, limits={"shell": Room(0, Limit.WAITING)}, crowding=crowding)
+    heavy, steady = api.client("runner"), api.client("foreigner")
+    held, free = (each.submit(each.create_session("shell"), "true")["id"] for each in (heavy, steady))
+    assert heavy.run(held)["wait_reason"]["limited_by"] == ["waiting"]
+    assert steady.run(free)["wait_reason"]["code"] == "no_leader"
+    with closing(sqlite3.connect(api.store_url.removeprefix("sqlite:///"))) as connection, connection:
+        connection.execute("UPDATE runs SET created_at = created_at - 120e6, queued_at = queued_at - 120e6")
+    problems = list_problems(api.store, api.broker, None, lease=timedelta(seconds=30))
+    [found] = [each for each in problems if each.kind == "long_waits"]
+    assert (found.cause, found.culprit, found.workspace, found.runs) == ("waiting_runs", "default", "default", 1)
+    assert "workspace default has 26 run(s)" in found.summary

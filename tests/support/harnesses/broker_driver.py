@@ -85,9 +85,12 @@ class BrokerDriver:
         suspect: bool = True,
         resumes_only: bool = False,
         avoided: Any = (),
+        barred: Any = (),
     ) -> ClaimReply:
         request = request or self.request()
-        claim_request = ClaimRequest(worker, request, lease, counter, want, order, suspect, resumes_only, avoided)
+        claim_request = ClaimRequest(
+            worker, request, lease, counter, want, order, suspect, resumes_only, avoided, barred
+        )
         return self.broker.claim(self.epoch, claim_request)
 
     def take(self, session: str = S, worker: WorkerId = W1, *, ws: str = WS, lease: timedelta = LEASE) -> ClaimToken:

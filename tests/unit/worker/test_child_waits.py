@@ -158,6 +158,10 @@ def test_parent_that_cannot_resume_is_parked_again(harness: LendingHarness) -> N
     assert harness.entry.phase is LeasePhase.WAITING and harness.waiting.child_wait_count == 1
 
 
+def list_classes(request: Any, workspace: str) -> set[ReadyClass]:
+    return {each for _, each in request.order if (workspace, each) not in request.barred}
+
+
 def test_only_children_start_beyond_waiting_limit(harness: LendingHarness) -> None:
     """Otherwise waiting parents would fill the worker and their children could never start."""
     harness.lend()
@@ -165,8 +169,8 @@ def test_only_children_start_beyond_waiting_limit(harness: LendingHarness) -> No
     assert harness.claimer.new_run_capacity() == 1
     harness.claimer.notify_work()
     harness.claimer.step()
-    classes = {ready_class for _, ready_class in harness.requests[0].order}
-    assert classes == {ReadyClass.RESUME, ReadyClass.SUBAGENT}
+    assert list_classes(harness.requests[0], "default") == {ReadyClass.RESUME, ReadyClass.SUBAGENT}
+    assert list_classes(harness.requests[0], "other") == set(ReadyClass)
 
 
 @pytest.mark.parametrize(("idle", "want", "all_classes"), [(4, 3, True), (2, 1, True), (1, 1, False)])
@@ -213,8 +217,11 @@ class OverLimitHarness:
         self.requests.append(request)
         return ClaimReply((), False, None, timedelta(0))
 
-    def __len__(self) -> int:
-        return 3
+    def compute_charges(self) -> dict[str, int]:
+        return {"default": 2}
+
+    def list_workspaces_with_parents(self) -> set[str]:
+        return {"default"} if self.child_wait_count else set()
 
 
 def test_heavy_children_start_despite_waiting_limit() -> None:
@@ -222,12 +229,12 @@ def test_heavy_children_start_despite_waiting_limit() -> None:
     crowd.claimer.notify_work()
     while crowd.claimer.pending() is not None:
         crowd.claimer.step()
-    claims = {request.order[0][0]: ({each for _, each in request.order}, request.want) for request in crowd.requests}
+    claims = {request.order[0][0]: (list_classes(request, "default"), request.want) for request in crowd.requests}
     assert claims[HEAVY] == ({ReadyClass.SUBAGENT, ReadyClass.RESUME}, 1)
     assert claims[LIGHT] == (set(ReadyClass), 2)
 
 
-@pytest.mark.parametrize(("lent", "lanes"), [(0, (LIGHT,)), (1, (HEAVY,))])
+@pytest.mark.parametrize(("lent", "lanes"), [(0, (LIGHT, HEAVY)), (1, (HEAVY,))])
 def test_reservation_is_ignored_if_lane_cannot_fit(lent: int, lanes: tuple[Lane, ...]) -> None:
     """Otherwise nothing would start until users answer. Children may use every slot."""
     crowd = OverLimitHarness(lent=lent)

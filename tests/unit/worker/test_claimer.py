@@ -280,7 +280,8 @@ def test_full_elastic_worker_requests_slots_on_hint() -> None:
     assert (claimer.lanes(), notifications, claimer.pending()) == ((LIGHT, HEAVY), [1], None)
     claimer._waiting._waiting = {SessionId(f"w{n}"): None for n in range(65)}  # type: ignore[misc]
     claimer.notify_work()
-    assert (claimer.lanes(), notifications) == ((), [1])
+    assert (claimer.lanes(), notifications) == ((LIGHT, HEAVY), [1, 1]), "another workspace may need the slot"
+    del notifications[1]
     claimer._waiting._waiting = {}
     claimer.under_pressure = True
     claimer.notify_work()

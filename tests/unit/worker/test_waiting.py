@@ -260,12 +260,12 @@ def test_cordoned_or_draining_worker_claims_resumes(why: str) -> None:
     assert harness.assigned == [harness.assignment]
 
 
-def test_waiting_runs_over_limit_reduce_capacity() -> None:
+def test_waiting_runs_over_limit_are_charged_to_their_workspace() -> None:
     harness = WaitingHarness()
     assert harness.claimer.new_run_capacity() == 2
     object.__setattr__(harness.context.rules, "waiting", 0)
     harness.park()
-    assert harness.claimer.new_run_capacity() == 1
+    assert (harness.claimer.new_run_capacity(), harness.waiting.compute_charges()) == (2, {"default": 1})
 
 
 def service(harness: WaitingHarness) -> SettleRuns:

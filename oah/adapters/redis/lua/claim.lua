@@ -2,6 +2,7 @@
 -- args: worker request lease_ms:int counter:int want:int suspect_place:flag resumes_only:flag
 -- each pick: lane class
 -- each avoided: lane workspace
+-- each barred: workspace class
 -- repeatable: yes, a repeated request returns the sessions it already claimed
 -- over maxmemory: no
 -- returns: OK | REBUILDING, 1 if more work remains, ms until the next due time or -1, ms since the last tick or -1,
@@ -23,7 +24,7 @@ local function take_called(taken)
       call('ZREM', key_called(worker), sid)
     elseif deadline and deadline > now() and (s.heard ~= 'suspect' or suspects > 0)
       and (s.heard == 'resume' or not resumes_only and not at_cap(s.ws, select(2, limits_of(s.ws)))
-        and not full(s.lane)) then
+        and not full(s.lane) and not is_barred(s.ws, s.heard or s.class or 'interactive')) then
       if s.heard == 'suspect' then suspects = suspects - 1 end
       take_parked(s)
       taken[#taken + 1] = s

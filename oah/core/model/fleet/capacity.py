@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-from oah.core.model.ids import WorkerId
+from oah.core.model.ids import WorkerId, WorkspaceId
 
 
 class Limit(StrEnum):
@@ -24,6 +24,16 @@ class Room:
 
     runs: int
     limit: Limit | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Crowding:
+    """The state of a worker that has more waiting runs than it allows."""
+
+    waiting: Mapping[WorkspaceId, int]
+    """The number of waiting runs of each workspace that has less room for that reason."""
+    other_limits: Mapping[str, Room]
+    """For all other workspaces, the room of each profile that cannot fill the idle slots."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

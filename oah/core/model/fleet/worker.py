@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
 
 from oah.core.model.dispatch.breaker import Avoidance, WorkerFault
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.fleet.capacity import Room
+from oah.core.model.fleet.capacity import Crowding, Room
 from oah.core.model.fleet.cordon import Cordon
 from oah.core.model.fleet.protection import Protection
 from oah.core.model.fleet.resources import SessionLoad
-from oah.core.model.ids import WorkerId
+from oah.core.model.ids import WorkerId, WorkspaceId
 
 
 class WorkerState(StrEnum):
@@ -140,6 +140,14 @@ class WorkerReport:
     """The profiles that have broken since the worker started. Without a healthy peer, it still serves them."""
     avoidances: tuple[Avoidance, ...] = ()
     """The workspaces and profiles whose runs keep failing on this worker."""
+    crowding: Crowding | None = None
+    """While this is set, `limits` applies only to the workspaces that it names."""
+
+    def for_workspace(self, workspace_id: WorkspaceId | None) -> WorkerReport:
+        """Return the report with the limits that apply to one workspace."""
+        if self.crowding is None or workspace_id in self.crowding.waiting:
+            return self
+        return replace(self, limits=self.crowding.other_limits)
 
     @property
     def served_pools(self) -> tuple[str, ...]:

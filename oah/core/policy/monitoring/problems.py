@@ -460,6 +460,31 @@ def describe_flood(backlog: Backlog, pool: str, since: datetime, slots: int) -> 
     )
 
 
+def count_charged_runs(workers: Iterable[WorkerReport], workspace_id: WorkspaceId, pool: str) -> int:
+    """Count a workspace's waiting runs on those of a pool's workers that leave it less room for that reason."""
+    crowded = (each.crowding for each in workers if each.crowding and pool in each.served_pools)
+    return sum(each.waiting.get(workspace_id, 0) for each in crowded)
+
+
+def describe_crowding(
+    workspace: str, pool: str, waiting: int, ages: Mapping[RunId, timedelta], now: datetime
+) -> Problem:
+    """Return the problem of a workspace whose `waiting` runs keep its queued ones from idle slots."""
+    return Problem(
+        kind=ProblemKind.LONG_WAITS,
+        cause="waiting_runs",
+        culprit=workspace,
+        workspace=workspace,
+        pool=pool,
+        since=now - max(ages.values()),
+        runs=len(ages),
+        summary=f"workspace {workspace} has {waiting} run(s) in pool {pool} that wait for an answer or for children, "
+        "so its new runs have waited for over a minute",
+        commands=(format_command("run", "list", "--workspace", workspace, "--status", "waiting_tool"),),
+        checks={"stuck_waiting": Severity.WARNING},
+    )
+
+
 def format_command(*arguments: str) -> str:
     """Return an `oah` command that is safe to paste into a shell."""
     return shlex.join(("oah", *arguments))

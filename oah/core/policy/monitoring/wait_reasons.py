@@ -18,7 +18,7 @@ from oah.core.model.dispatch.group import GroupKind, Pause
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.capacity import Limit
 from oah.core.model.fleet.worker import WorkerReport, WorkerState, describe_pressure
-from oah.core.model.ids import RunId
+from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.scaling.pods import NewWorkers
 from oah.core.model.sessions.backoff import SleepHold, decode_backoff
@@ -117,6 +117,7 @@ class View:
 
     status: RunStatus
     lane: Lane
+    workspace_id: WorkspaceId | None = None
     deferred: bool = False
     due_at: datetime | None = None
     retried: bool = False
@@ -173,7 +174,7 @@ def explain_queued_runs(views: Sequence[View]) -> list[WaitReason]:
             return blocked
         home = view.home
         pinned = None if home is None or home.pinned_location is None else (home.pinned_location, home.host)
-        needs = (view.lane, pinned, _find_full_cap(view), view.suspect, view.subagent)
+        needs = (view.lane, view.workspace_id, pinned, _find_full_cap(view), view.suspect, view.subagent)
         if needs not in verdicts:
             verdicts[needs] = _check_workers(view)
         return _add_new_workers(verdicts[needs], view.new_workers)
@@ -316,7 +317,7 @@ def _check_workers(view: View) -> WaitReason:
     """Check worker availability, caps, resource pressure and free slots."""
     data: dict[str, Any]
     serving = [w for w in view.workers if w.serves(view.lane) and w.state is not WorkerState.STOPPING]
-    accepting = [w for w in serving if not (w.cordoned or w.draining)]
+    accepting = [w.for_workspace(view.workspace_id) for w in serving if not (w.cordoned or w.draining)]
     if not accepting:
         lane, reasons = str(view.lane), count_withdrawals(view.workers, view.lane)
         text = (

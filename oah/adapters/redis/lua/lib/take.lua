@@ -52,11 +52,17 @@ end
 local avoided = {}
 for lane, ws in each_avoided() do avoided[lane .. ' ' .. ws] = true end
 
--- Return the workspace whose turn it is and its virtual time, passing over those that the worker avoids.
+local barred = {}
+for ws, class in each_barred() do barred[ws .. ' ' .. class] = true end
+
+local function is_barred(ws, class) return barred[ws .. ' ' .. class] end
+
+-- Return the workspace whose turn it is and its virtual time, passing over those that the worker avoids or bars.
 local function first_in_ring(lane, class)
-  local ring = call('ZRANGE', key_ring(lane, class), 0, avoided_count, 'WITHSCORES')
+  local ring = call('ZRANGE', key_ring(lane, class), 0, avoided_count + barred_count, 'WITHSCORES')
   for n = 1, #ring, 2 do
-    if not avoided[lane .. ' ' .. ring[n]] then return ring[n], tonumber(ring[n + 1]) end
+    local ws = ring[n]
+    if not (avoided[lane .. ' ' .. ws] or is_barred(ws, class)) then return ws, tonumber(ring[n + 1]) end
   end
 end
 
