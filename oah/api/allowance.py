@@ -24,6 +24,8 @@ T = TypeVar("T")
 RETRY_AFTER = timedelta(seconds=2)
 POLLS_PER_WORKSPACE = 4
 """How many of a workspace's waits query the database at once. The others queue without a thread or a connection."""
+LISTS_PER_WORKSPACE = 2
+"""The same for its lists of sessions and runs, while other workspaces are active. A search can read every row."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +52,7 @@ class Allowance:
         self._held: dict[WorkspaceId | None, Counter[Resource]] = defaultdict(Counter)
         self._requests: Counter[Hold] = Counter()
         self._polls: WeakValueDictionary[WorkspaceId | None, asyncio.Semaphore] = WeakValueDictionary()
+        self._lists: WeakValueDictionary[WorkspaceId | None, asyncio.Semaphore] = WeakValueDictionary()
         for kind in Hold:
             telemetry.gauge("oah_held_requests", 0, kind=kind.value)
 
@@ -72,6 +75,10 @@ class Allowance:
         """Run a wait's repeated query in a thread, when its workspace has a turn. Use only from the event loop."""
         async with self._polls.setdefault(holder.workspace_id, asyncio.Semaphore(POLLS_PER_WORKSPACE)):
             return await run_in_threadpool(read)
+
+    def get_list_turns(self, holder: Holder) -> asyncio.Semaphore:
+        """Return the semaphore that a workspace's lists share. Use only from the event loop."""
+        return self._lists.setdefault(holder.workspace_id, asyncio.Semaphore(LISTS_PER_WORKSPACE))
 
     def _admit(self, holder: Holder, kind: Hold) -> None:
         held = self._held.get(holder.workspace_id, Counter())

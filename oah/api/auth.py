@@ -32,6 +32,7 @@ from oah.settings import AuthMode
 KEY_CACHE_SECONDS = 2.0
 """How long a key is cached. A key revoked in another process remains usable for this long."""
 MAX_CACHED_KEYS = 10_000
+NEIGHBOUR_SECONDS = 60.0
 KEY_CHECK_SECONDS = 2.0
 """Interval between key checks on long-lived connections, such as terminals and event streams."""
 
@@ -88,6 +89,8 @@ class Keyring:
         self._context = context
         self._lock = threading.Lock()
         self._cache: dict[str, tuple[ApiKey, float]] = {}
+        self._last_used: dict[WorkspaceId, float] = {}
+        """When the keys of the two most recent workspaces were loaded."""
 
     def get_cached(self, secret: str) -> ApiKey | None:
         """Return the cached key, or None on a miss. Raises `Unauthorized` if the key has expired."""
@@ -126,8 +129,17 @@ class Keyring:
         with self._lock:
             if len(self._cache) >= MAX_CACHED_KEYS:
                 self._cache.clear()
-            self._cache[digest] = (key, self._context.clock.monotonic() + KEY_CACHE_SECONDS)
+            now = self._context.clock.monotonic()
+            self._cache[digest] = (key, now + KEY_CACHE_SECONDS)
+            if key.workspace_id is not None:
+                others = [each for each in self._last_used.items() if each[0] != key.workspace_id]
+                self._last_used = dict([*others[-1:], (key.workspace_id, now)])
         return key
+
+    def has_neighbour(self, workspace_id: WorkspaceId | None) -> bool:
+        """Return whether another workspace's key has been used within `NEIGHBOUR_SECONDS`."""
+        since = self._context.clock.monotonic() - NEIGHBOUR_SECONDS
+        return any(other != workspace_id and at > since for other, at in self._last_used.items())
 
     def resolve_run_key(self, secret: str) -> RunFence:
         """Return the fence of the attempt that a run key belongs to.

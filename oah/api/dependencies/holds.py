@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from typing import Annotated
 
 from fastapi import Depends, Request
@@ -39,6 +39,14 @@ def hold_thread(request: Request) -> AbstractContextManager[None]:
     return state.allowance.hold(_identify(request), Hold.WORKER_CALL)
 
 
+async def _await_list_turn(request: Request) -> AsyncIterator[None]:
+    state: ApiState = request.app.state.oah
+    holder = await find_holder(request)
+    is_shared = state.keyring.has_neighbour(holder.workspace_id)
+    async with state.allowance.get_list_turns(holder) if is_shared else nullcontext():
+        yield
+
+
 class Holds:
     """A dependency that counts a whole request."""
 
@@ -58,3 +66,4 @@ HeldDownload = Annotated[None, Depends(Holds(Hold.DOWNLOAD))]
 # A thread is free again before the response is sent.
 HeldWorkerCall = Annotated[None, Depends(Holds(Hold.WORKER_CALL), scope="function")]
 HeldForgeCall = Annotated[None, Depends(Holds(Hold.FORGE_CALL), scope="function")]
+ListTurn = Annotated[None, Depends(_await_list_turn, scope="function")]

@@ -7,6 +7,7 @@ from typing import Annotated
 from fastapi import Depends, Query
 
 from oah.api.auth import Caller
+from oah.api.dependencies.holds import ListTurn
 from oah.api.schemas.requests import Filter
 from oah.api.state import ApiStateDep
 from oah.core.model.access.actor import CALLER
@@ -46,6 +47,7 @@ ActorFilter = Annotated[str | None, Depends(parse_actor)]
 async def parse_list_filter(
     api_state: ApiStateDep,
     actor: ActorFilter,
+    _: ListTurn,
     agent: Filter = None,
     label: Labels = None,
     since: Since = None,
@@ -53,7 +55,7 @@ async def parse_list_filter(
     q: Search = None,
     cwd: Cwd = None,
 ) -> ListFilter:
-    """Parse the shared filters. Raises `InvalidRequest`."""
+    """Wait for the workspace's turn to list, and parse the shared filters. Raises `InvalidRequest`."""
     now = api_state.context.clock.now()
     return ListFilter(
         search=q and q.strip(),

@@ -1,12 +1,16 @@
 """Workspaces share the API's held requests, and clients follow a refusal."""
 
 import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import replace
 
 import pytest
 from anyio.to_thread import current_default_thread_limiter
+from sqlalchemy import Engine, event
 
+from oah.api.allowance import LISTS_PER_WORKSPACE
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import SessionId
 from oah.core.policy.access.allowance import REQUEST_THREADS, Hold
@@ -139,3 +143,32 @@ def test_readiness_needs_no_request_thread(api):
     assert asyncio.run_coroutine_threadsafe(take_all_threads(), api.state.streams._loop).result() == 0
     with api.http() as http:
         assert [http.get(path).status_code for path in ("/healthz", "/readyz")] == [200, 200]
+
+
+@pytest.mark.parametrize("has_neighbour", [False, True])
+def test_lists_take_turns_only_beside_another_workspace(api, has_neighbour, monkeypatch):
+    monkeypatch.setattr("oah.api.auth.NEIGHBOUR_SECONDS", 3600)
+    queries, release, requests = [], threading.Event(), LISTS_PER_WORKSPACE + 2
+
+    def delay_search(_connection, _cursor, _statement, parameters, *_):
+        if "slow" in str(parameters):
+            queries.append(threading.get_ident())
+            release.wait()
+
+    def count_queued():
+        turns = api.state.allowance._lists.get(DEFAULT_WORKSPACE)
+        return len(turns._waiters or ()) if turns else 0
+
+    with ExitStack() as stack:
+        heavy, steady = (stack.enter_context(api.http(name)) for name in ("runner", "foreigner"))
+        event.listen(Engine, "before_cursor_execute", delay_search)
+        stack.callback(event.remove, Engine, "before_cursor_execute", delay_search)
+        threads = stack.enter_context(ThreadPoolExecutor(requests))
+        stack.callback(release.set)
+        if has_neighbour:
+            steady.get("/v1/sessions").raise_for_status()
+        searches = [threads.submit(heavy.get, "/v1/sessions?q=slow") for _ in range(requests)]
+        eventually(lambda: len(queries) + count_queued() == requests)
+        assert len(queries) == (LISTS_PER_WORKSPACE if has_neighbour else requests)
+        assert steady.get("/v1/sessions").status_code == 200
+    assert [each.result().status_code for each in searches] == [200] * requests
