@@ -1,9 +1,12 @@
-"""Measure slot fairness with a real broker and simulated time.
+"""Measure how workspaces share slots, and how much a heavy workspace delays a steady one.
 
-Usage: `python -m benchmarks.fairness [--sessions 100000]`.
+Usage: `python -m benchmarks.fairness [--only shares|neighbours] [--case NAME] [--sessions 100000]`.
 
-Simulated workers fill idle slots using the real claim order policy. An hour of load takes seconds, and the results
-reflect only broker and policy decisions.
+For the shares, simulated workers fill idle slots using a real broker and the real claim order policy. An hour of load
+takes seconds, and the results reflect only broker and policy decisions.
+
+The neighbours are real processes on PostgreSQL. For each case, the benchmark reports the steady workspace's median time
+from submit to start, and its ratio to the median of the runs that the workspace had alone just before and after.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
-from statistics import quantiles
+from statistics import median, quantiles
 from typing import Any
 
 from oah.adapters.embedded.open import open_server
@@ -207,12 +210,48 @@ def _measured(sessions: int) -> dict[str, Any]:
             return measure(broker, sessions=sessions)
 
 
+def measure_neighbours(names: Sequence[str], *, turns: int, history: int) -> dict[str, Any]:
+    """Measure the cases in turn on one fleet."""
+    # The tests of the shares import this module, and need none of these.
+    from tests.support.harnesses.neighbours import CASES, start_neighbours
+    from tests.support.servers.servers_sql import running_postgres
+
+    found: dict[str, Any] = {"what": "the steady workspace's median milliseconds from submit to start"}
+    with (
+        tempfile.TemporaryDirectory(prefix="oah-") as directory,
+        running_postgres() as server,
+        start_neighbours(Path(directory), server.url(server.create()), history=history) as site,
+    ):
+
+        def take_turns() -> list[float]:
+            return [site.take_turn() * 1000 for _ in range(turns)]
+
+        take_turns()  # Warm up.
+        after = take_turns()
+        for name in names or CASES:
+            before = after
+            with CASES[name](site):
+                beside = median(take_turns())
+            after = take_turns()
+            alone = median(before + after)
+            found[name] = {"alone": round(alone, 1), "beside": round(beside, 1), "ratio": round(beside / alone, 2)}
+            print(name, found[name], file=sys.stderr)
+        return found | site.count_harm()
+
+
 def main(words: Sequence[str]) -> None:
     """Run the benchmark and print JSON."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--sessions", type=int, default=100_000, help="of the workspace that floods")
+    parser.add_argument("--only", choices=("shares", "neighbours"))
+    parser.add_argument("--case", action="append", default=[], help="of the neighbours; all by default")
+    parser.add_argument("--turns", type=int, default=15, help="steady runs for each median")
+    parser.add_argument("--history", type=int, default=40_000, help="old sessions of the heavy workspace")
     given = parser.parse_args(words)
-    print(json.dumps(_measured(given.sessions), indent=2))
+    results = {} if given.only == "neighbours" else _measured(given.sessions)
+    if given.only != "shares":
+        results["neighbours"] = measure_neighbours(given.case, turns=given.turns, history=given.history)
+    print(json.dumps(results, indent=2))
 
 
 if __name__ == "__main__":
