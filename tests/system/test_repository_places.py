@@ -15,7 +15,7 @@ from oah.client import Client
 from oah.core.model.fields import RUN_FIELDS, SESSION_FIELDS
 from tests.support import eventually
 from tests.support.harnesses.attempts import SSH
-from tests.support.harnesses.privileges import AGENT_USER, NO_NAMESPACES, ORDINARY_USER, starter
+from tests.support.harnesses.privileges import AGENT_USER, CHART, NO_NAMESPACES, ORDINARY_USER, starter
 from tests.support.samples.git_repos import create_repository, git
 
 MARKER = "marker-77c2"
@@ -25,7 +25,7 @@ WORKERS = [
     pytest.param((), AGENT_USER, id="root-with-agent-user", marks=pytest.mark.release),
     pytest.param(ORDINARY_USER, {}, id="ordinary-user", marks=pytest.mark.release),
     pytest.param(NO_NAMESPACES, LANDLOCK, id="landlock", marks=pytest.mark.release),
-    pytest.param(NO_NAMESPACES, LANDLOCK | AGENT_USER, id="landlock-with-agent-user", marks=pytest.mark.release),
+    pytest.param(CHART, AGENT_USER, id="chart", marks=pytest.mark.release),
 ]
 TRUST_ALL_OWNERS = "export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=safe.directory GIT_CONFIG_VALUE_0='*'\n"
 READ_AND_WRITE = "test -p notes || { cat notes sub/notes; echo changed >> notes; }; true"
