@@ -48,7 +48,10 @@ def _docstrings(schema):
 
 
 def _section(schema, path, title):
-    lines, below = [f"\n## {title}\n\n{schema.__doc__}\n", "|Key|Type|Default|Meaning|", "|---|---|---|---|"], []
+    lines, below = (
+        [f"\n## {title}\n\n{inspect.getdoc(schema)}\n", "|Key|Type|Default|Meaning|", "|---|---|---|---|"],
+        [],
+    )
     for name, field in schema.model_fields.items():
         key, kind = f"{path}.{name}".lstrip("."), describe_type(field.annotation).removeprefix("a ")
         nested = PARSED_BY_DRIVERS.get(key) or nested_schema(field.annotation)

@@ -23,7 +23,10 @@ _START_SECONDS = 120
 
 
 class EmbeddedServer:
-    """The worker is built when it is first needed, because many commands only read the data."""
+    """Runs a private server's API, controller and worker in this process.
+
+    The worker is built when it is first needed, because many commands only read the data.
+    """
 
     def __init__(self, settings: Settings, name: str, *, find_caller_keys: Callable[[str], CallerKeys | None]) -> None:
         self._name = name

@@ -23,11 +23,17 @@ from oah.settings import Settings
 from oah.worker.served_pools import ServedPools
 
 _SLOTS = 64
-"""Each command expects to start at once, so the configured number of slots is only the minimum."""
+"""The number of slots to which the worker may grow.
+
+Each command expects to start at once, so the configured number of slots is only the minimum.
+"""
 
 
 class SessionWorker:
-    """Raises InvalidRequest if this host cannot run a worker. `components` are in start order."""
+    """The worker that serves the sessions of `oah exec`. `components` are in start order.
+
+    The constructor raises InvalidRequest if this host cannot run a worker.
+    """
 
     def __init__(
         self,
@@ -64,7 +70,10 @@ class SessionWorker:
 
 
 def _configure(settings: Settings, name: str) -> Settings:
-    """Name the pool after the worker, so that it shares no runs with the session workers of other supervisors."""
+    """Return the settings for the session worker called `name`.
+
+    Its pool has the same name, so that it shares no runs with the session workers of other supervisors.
+    """
     section = settings.worker
     urls = () if section.repository_urls else URL_SCHEMES
     slots = {"slots": max(section.slots, _SLOTS), "slots_min": section.slots_min or section.slots}

@@ -31,7 +31,10 @@ if TYPE_CHECKING:
 
 ADMIN_KEY_FILE = "admin.key"
 RETRIES = 3
-"""About half a second in total, to keep commands responsive. Scripts can retry on exit code 5."""
+"""How often a command repeats a failed request.
+
+That takes about half a second in total, to keep commands responsive. Scripts can retry on exit code 5.
+"""
 _LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 _PLAIN_URL = re.compile(r"https?://[\w.:/-]+")
 _PLAIN_PATH = re.compile(r"[\w./-]+")

@@ -20,7 +20,7 @@ from oah.cli.env_options import env_file_option, platform_env_option
 _COMPLETED = {"agent": AGENT, "spec_agent": AGENT, "session": SESSION, "session_id": SESSION, "run_id": RUN}
 _IDENTIFIERS = frozenset({"session", "parent", "letter", "lease", "workspace", "agent", "pool", "address"})
 _ENV_FILE_GROUPS = frozenset({"run", "schedule", "repo"})
-"""Their commands accepted --env-file before they had --env."""
+"""The command groups that accepted --env-file before they had --env."""
 
 
 def apply_conventions(command: click.Command, group: str | None = None) -> None:

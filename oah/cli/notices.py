@@ -10,7 +10,10 @@ _FILE = "exec.notices"
 
 
 def print_once(data_dir: Path, *notices: str, again: bool = False) -> None:
-    """Print the notices that the directory has not recorded yet, or `again` all, and record them. Raises OSError."""
+    """Print the notices that the data directory has not recorded as shown, and record them.
+
+    With `again`, all notices are printed. Raises OSError.
+    """
     with (data_dir / _FILE).open("a+", encoding="utf-8", errors="surrogateescape") as file:
         file.seek(0)
         shown = file.read().splitlines()

@@ -44,7 +44,7 @@ STATUS_COLOURS: Mapping[str, str] = {
 
 _SHORT_ID_LENGTH = 8
 _FREE_TEXT_COLUMNS = frozenset({"INPUT", "TITLE", "DESCRIPTION", "NOTE"})
-"""Only these are truncated. IDs and error messages are always shown in full."""
+"""The only columns whose text is truncated. IDs and error messages are always shown in full."""
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 

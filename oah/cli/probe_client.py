@@ -10,7 +10,7 @@ from typing import Any
 from oah.errors import Broken, Unavailable
 
 _DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-"""These endpoints are internal to the deployment, so an outbound proxy may not reach them."""
+"""Opens URLs without a proxy. Status endpoints are internal to the deployment, so a proxy may not reach them."""
 
 
 def fetch_json(url: str, *, timeout: float, hint: str) -> Any:

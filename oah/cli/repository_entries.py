@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class RepositoryEntries:
-    """Methods raise the client's errors."""
+    """Reads and stores a workspace's repositories and their watches through the API.
+
+    An *entry* has the fields of one repository and of its watch. Methods raise the client's errors.
+    """
 
     client: Client
     workspace: str | None

@@ -22,7 +22,10 @@ _NOT_RESTORED = "the second session ran the setup again, so the check has not tr
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Trial:
-    """`session` has the fields of the trial's sessions, and `repository` those of their repository."""
+    """Runs a repository's setup and check in temporary sessions.
+
+    `session` has the fields of those sessions, and `repository` the fields of their repository.
+    """
 
     client: Client
     session: Mapping[str, Any]
@@ -30,7 +33,10 @@ class Trial:
     shows_output: bool
 
     def run(self, effective: GitRepository) -> documents.RunResult:
-        """Return the result of the check or of a failed setup, with the warnings of all sessions."""
+        """Run the setup and the check of the definition `effective`.
+
+        Returns the result of the check or of a failed setup, with the warnings of all sessions.
+        """
         check = effective.check or ""
         script = start_script(check, f"export CI=true\n{guard_lines(check, effective.check_entries)}")
         if not (effective.setup and effective.setup_inputs):

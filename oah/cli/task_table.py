@@ -85,7 +85,10 @@ def print_next_steps(tasks: Sequence[documents.Task]) -> None:
 
 
 def print_change(change: documents.Change) -> None:
-    """Print a change's table, its totals, and the whole text of its errors. A terminal gets that of all notes."""
+    """Print a change's table and totals, and then the full note of each failed task.
+
+    In a terminal, the notes of the other tasks are printed too.
+    """
     print_tasks(change["items"], by_repository=True)
     totals, count = change["totals"], change["repositories"]
     parts = [f"{count} {'repository' if count == 1 else 'repositories'}: {describe_counts(totals['states'])}"]

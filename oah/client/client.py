@@ -337,7 +337,7 @@ class Client(
     def _submit_until_certain(
         self, submit: Callable[[], documents.SubmitReceipt], sent: SentRequests, timeout: timedelta | float | None
     ) -> documents.SubmitReceipt:
-        """Submit a run. If a try may have created it, outlast the outage as for an accepted run."""
+        """Submit a run, and keep retrying through an outage if an unanswered request may already have created it."""
         with sent.track():
             try:
                 return submit()
@@ -354,7 +354,11 @@ class Client(
 
     @contextmanager
     def _end_wait(self, run: documents.SubmitReceipt, *, owns_run: bool) -> Iterator[None]:
-        """Cancel the caller's own run after any error except an outage, and name the run in a timeout."""
+        """Clean up after an error in the block that waits for a run.
+
+        A run that this caller has submitted is cancelled, unless the error is an outage. A timeout's message gets the
+        run's ID.
+        """
         try:
             yield
         except Unavailable:

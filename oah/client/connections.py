@@ -17,7 +17,7 @@ from typing import Protocol
 import httpx
 
 MAX_IDLE_CONNECTIONS = 20
-"""Busy connections have no limit, because every concurrent `wait` holds one."""
+"""The most idle connections that a pool keeps. Busy ones have no limit, because each concurrent `wait` holds one."""
 
 Connect = Callable[[], httpx.Client]
 

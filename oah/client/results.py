@@ -167,5 +167,5 @@ class ResultCalls(ClientBase):
 
 
 def _file_url(session_id: Ref, path: str) -> str:
-    """Validate the path first, because `..` in a URL would address another route."""
+    """Return the URL of a session's file. The path is validated first, because `..` would address another route."""
     return f"/v1/sessions/{quote_id(session_id)}/files/{quote(normalize_path(path))}"

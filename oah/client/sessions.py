@@ -14,7 +14,7 @@ from oah.core import documents
 from oah.core.options import SessionOptions
 
 _FORK_SECONDS = 600
-"""The API copies a snapshot before it responds."""
+"""The timeout of a fork request, which is long because the API copies a snapshot before it responds."""
 
 
 class SessionCalls(ClientBase):

@@ -56,6 +56,10 @@ def write_atomic(
 
 
 def _name_draft(path: Path) -> Path:
-    """Start with the target's name and add only letters, so that the cleanup of a session finds its drafts."""
+    """Return the path of a hidden temporary file beside `path`.
+
+    Its name starts with the target's and has a suffix without digits, so that the cleanup of a session finds its
+    drafts.
+    """
     suffix = "".join(secrets.choice(string.ascii_lowercase) for _ in range(12))
     return path.with_name(f".{path.name.lstrip('.')[:_MAX_NAME_PREFIX]}.partial-{suffix}")

@@ -4,7 +4,10 @@ import os
 
 
 def is_checkout(directory: str | os.PathLike[str]) -> bool:
-    """Like git, skip an empty `.git`. An agent's own sandbox can leave one in a writable directory such as `/tmp`."""
+    """Return whether a directory is the top of a git checkout.
+
+    Like git, this skips an empty `.git`. An agent's own sandbox can leave one in a writable directory such as `/tmp`.
+    """
     marker = os.path.join(directory, ".git")
     try:
         return bool(os.listdir(marker))

@@ -27,7 +27,9 @@ DEFAULT_STREAM_LIMITS = StreamLimits()
 
 
 class StreamState(NamedTuple):
-    """`generation` changes whenever the stream may have lost data. Entries up to position `consumed` were read.
+    """The state of one stream on the broker.
+
+    `generation` changes whenever the stream may have lost data. Entries up to position `consumed` were read.
 
     `consumed` is None if the broker does not report reads. Positions then identify entries without ordering them.
     """
@@ -60,7 +62,7 @@ class BusTransport(Protocol):
         """Return the commands with which an operator creates a stream, without connecting. Most brokers need none."""
 
     def check_setup(self, stream: str) -> None:
-        """Fail if those commands still have to run."""
+        """Raise an error if an operator still has to run the stream's `setup_commands`."""
 
     def inspect(self, stream: str) -> StreamState:
         """Return the state of a stream. Create the stream if it does not exist and needs no setup."""

@@ -15,7 +15,10 @@ from oah.core.model.providers.usage import Usage
 from oah.ports.network import Gate
 
 PLACEHOLDER_PATTERN = r"oah-[0-9a-f]{32}-0{20}"
-"""The end is constant, because some programs record the last 20 characters of a key that the user has approved."""
+"""Matches the placeholder that an agent gets in place of a key.
+
+Its end is constant, because some programs record the last 20 characters of a key that the user has approved.
+"""
 
 
 def format_placeholder(nonce: str) -> str:
@@ -37,7 +40,7 @@ class Forward:
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """Ask again after `wait`."""
+    """Delay the request, and call `Ticket.admit` again after `wait`."""
 
     wait: timedelta
 
@@ -52,7 +55,7 @@ class Refuse:
 
 
 class Ticket(Protocol):
-    """One request of a session."""
+    """Decides about one request that a session sends through the proxy, and records its usage."""
 
     @property
     def session_id(self) -> str: ...

@@ -47,7 +47,10 @@ class Baseline(Protocol):
     """The state of a git working tree before a run. No method raises."""
 
     def reuse_inspection(self, tree: str) -> None:
-        """Take the tree of the current files. If that is the baseline's, the diffs need not stage them again."""
+        """Accept `tree` as the git tree of the current files.
+
+        If it equals the baseline's tree, the diffs need not stage the files again.
+        """
         ...
 
     def diff(self) -> DiffSummary:
@@ -122,7 +125,7 @@ class Snapshots(Protocol):
         ...
 
     def collect(self, session: Session, window: timedelta | None, *, dry_run: bool = False) -> int:
-        """Delete what the session's next save would, and return the number of expired snapshots.
+        """Delete a session's expired snapshots, as its next save would, and return their number.
 
         Raises Conflict `snapshot_unavailable` if the current snapshot is incomplete. A run then needs the older ones.
         """
@@ -140,5 +143,5 @@ class Snapshots(Protocol):
         ...
 
     def discard(self, session_id: SessionId) -> None:
-        """Delete the copy for a session that was not created."""
+        """Delete the snapshot that `copy` has made for a session that was then not created."""
         ...

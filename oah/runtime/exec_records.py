@@ -48,7 +48,10 @@ class ExecRecords:
         )
 
     def add_file(self, session_id: str, digest: str, path: Path) -> None:
-        """Let a session's runs attach the file with this digest from where it is. Raises OSError."""
+        """Allow a session's runs to read an attachment from `path`, by storing a link under its digest.
+
+        Raises OSError.
+        """
         link = self.locate_file(session_id, digest)
         link.unlink(missing_ok=True)
         link.symlink_to(path)

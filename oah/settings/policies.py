@@ -25,7 +25,7 @@ class LimitSettings(Section):
     home_bytes: int = Field(default=64 * 1024 * 1024, ge=0)
     """Maximum size of a home in a snapshot. Above it, rebuildable directories are left out first."""
     work_bytes: int = Field(default=2 * 1024**3, ge=0)
-    """The same limit for a working directory. With 0, none is saved, and sessions cannot be forked."""
+    """Maximum size of a working directory in a snapshot. With 0, none is saved, and sessions cannot be forked."""
     queued_per_session: int = 1_000
     """Maximum queued runs per session."""
     queued_per_workspace: int = 100_000

@@ -10,7 +10,10 @@ from oah.settings.section import Section
 
 _Rate = Annotated[float | None, Field(ge=0, le=10**6)]
 _MIN_RATE = 0.001
-"""Gateways state their prices per token. Such a number is below this, and would make cost limits ineffective."""
+"""The lowest price per million tokens that is accepted, apart from 0.
+
+Gateways state their prices per token. Such a number is below this, and would make cost limits ineffective.
+"""
 
 
 class PriceSettings(Section):

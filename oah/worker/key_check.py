@@ -19,7 +19,10 @@ KEY_ERRORS = ("secrets_key_wrong", "secrets_key_missing")
 
 
 class KeyCheck:
-    """One of the preflight checks. It passes until a run has met an unreadable secret, because not all need a key."""
+    """A preflight check that fails while another worker can decrypt secrets that this worker cannot.
+
+    It passes until a run has met an unreadable secret, because not every worker needs an encryption key.
+    """
 
     def __init__(
         self,
@@ -34,7 +37,7 @@ class KeyCheck:
         self._problem: str | None = None
 
     def note_unreadable(self, session: Session) -> None:
-        """Let the following checks compare the keys for this session's workspace."""
+        """Record that a secret of this session is unreadable, so that later checks examine its workspace's secrets."""
         self._session = session
 
     def __call__(self) -> None:

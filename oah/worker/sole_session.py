@@ -65,7 +65,10 @@ class SoleSession:
         self.arrival = arrival
 
     def advance(self, use: WorkerUse, *, is_current: Callable[[], bool] = lambda: True) -> bool:
-        """Enter a stage, or return False if the session was claimed since that was chosen. Raises OSError."""
+        """Move the worker to the stage `use`, and return True. Raises OSError.
+
+        Returns False instead if `is_current` fails, because the session was claimed after the caller chose that stage.
+        """
         with self._lock:
             if not is_current():
                 return False

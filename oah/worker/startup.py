@@ -18,7 +18,10 @@ from oah.worker.dispatch.settler import Settler
 
 log = logging.getLogger(__name__)
 _QUIET_SECONDS = 10
-"""A worker that starts together with its server routinely waits for it."""
+"""How long the worker's retries at startup are logged as information, before they become warnings.
+
+A worker that starts together with its server routinely waits for it.
+"""
 
 
 def prepare_worker(

@@ -88,7 +88,7 @@ class UnsavedFiles:
                 self._unsearched_place = None
 
     def _save(self, session_id: SessionId) -> bool:
-        """Return False if the session is in use, and needs another try."""
+        """Try again to save a session's snapshot. Return False if the session is in use and needs another try."""
         store = self._store
         if session_id not in self._warm_agents and store.owners.get_owners([session_id]):
             return False

@@ -29,7 +29,10 @@ def read_builtin_profile(name: str) -> Profile:
 
 
 def inherit_keys(table: dict[str, Any]) -> dict[str, Any]:
-    """Resolve a top-level `like`. Only one profile can be its program's recommended one. Raises ValueError."""
+    """Complete a profile with the keys of the built-in profile that its top-level `like` names.
+
+    The name and the keys that rank a program's profiles, such as `recommended`, are not inherited. Raises ValueError.
+    """
     if "like" not in table:
         return table
     base = _read_builtin_table(table["like"], key="like")

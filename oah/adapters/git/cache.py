@@ -92,7 +92,10 @@ class RepositoryCache:
             return content.read(limit + 1)
 
     def _seed(self, history: StoredHistory) -> None:
-        """Start from stored packs. The server would pack the same history differently, so it would be stored again."""
+        """Fill a new cache with the git packs and refs that the blob store has for the repository.
+
+        A fetch would pack the same history differently, so snapshots would store it again.
+        """
         listing = history(self.path / "objects/pack").replace(" refs/remotes/origin/", " refs/heads/")
         if refs := re.findall(r"(?m)^(\w+) (refs/(?:heads|tags)/.+)", listing):
             updates = "".join(f"update {ref} {commit}\n" for commit, ref in refs)

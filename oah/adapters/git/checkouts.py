@@ -47,7 +47,10 @@ class GitCheckouts:
         history: StoredHistory | None = None,
         reads: Sequence[GitRepository] = (),
     ) -> tuple[GitClone, GitRemote]:
-        """Return both ends. Raises `repository_forbidden` if the URL is not allowed."""
+        """Configure git in the session's home, and return the session's clone and its remote.
+
+        Raises `repository_forbidden` if the URL is not allowed.
+        """
         require_allowed(repository.url, self.allowed)
         top, home = resolve_path(place.cwd), resolve_path(place.home)
         write_url_rules(home, format_url_rules(reads, _find_tmp(place), own_url=repository.url), self.user)

@@ -54,7 +54,11 @@ def read_branches(
 
 
 def _read_merges(clone: GitClone, branches: Branches) -> Branches:
-    """Add the own changes of the published merge commits that a rewritten head lacks, and of their possible copies."""
+    """Add to `branches` the files that each relevant merge commit has changed by itself, beyond an automatic merge.
+
+    That is needed only if the head was rewritten and lacks published merge commits. It covers those commits, and the
+    head's new merge commits, which may be their copies.
+    """
     head = branches.history(branches.head)
     published = branches.unmerged(branches.synced) | branches.unmerged(branches.remote)
     if branches.history(branches.synced) <= head or not (missing := branches.list_merges(published - head)):
@@ -67,7 +71,7 @@ def _read_merges(clone: GitClone, branches: Branches) -> Branches:
 
 
 def _find_landings(clone: GitClone, branches: Branches, tip: str, published: set[str]) -> dict[str, str]:
-    """Search the base branch's new commits for the first that has all changes of each published commit."""
+    """Map each published commit to the first new commit of the base branch that has all of its changes, if any."""
     log = clone.shell('log --first-parent -m --reverse "$1" "^$2"', branches.base, tip)
     upstream, landings = _parse_log(log), {}
     changed_upstream = {path for each in upstream for path in each.files}

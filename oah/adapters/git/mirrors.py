@@ -35,11 +35,14 @@ _CREATE = """\
 mkdir -p "$1" && cd "$1" && export GIT_DIR=. && g init -q --bare --template= --object-format="$3" &&
   g config receive.hideRefs refs && g config uploadpack.allowAnySHA1InWant true &&
   g config uploadpack.allowFilter true && g symbolic-ref HEAD "$2" && g index-pack --stdin"""
-"""A hidden ref cannot be pushed to."""
+"""Shell code that creates a read-only bare repository from a pack. It hides all refs, so a push is refused."""
 _WATCH_READS = f"""\
 mkdir -p {SUPPORT_DIRECTORY} && echo > {_PROBE} && touch -a -t 200001010000 {_PROBE} && cat {_PROBE} || exit
 for file in {_MIRRORS}/*/config; do [ ! -f "$file" ] || touch -a -t 200001010000 "$file" || exit; done"""
-"""Git and its libraries read a repository's `config` first. The probe shows whether the disk records access times."""
+"""Shell code that resets the access time of each mirror's `config`, which git and its libraries read first.
+
+It also reads a probe file, which shows whether the disk records access times.
+"""
 _LIST_READ = f"""\
 was_read() {{ [ -z "$(find "$1" -atime +3650)" ]; }}
 for copy in {_MIRRORS}/*; do

@@ -62,7 +62,7 @@ class Salvage:
         self._clone.shell('g update-ref --no-deref "$@"', *((name, target) if target else ("-d", name)))
 
     def _repair_stashes(self) -> None:
-        """Write the list again. Git cannot edit one whose entries are broken."""
+        """Rebuild the list of stashes from repaired copies, because git cannot edit a list with broken entries."""
         log = self._clone.shell("cat .git/logs/refs/stash 2>/dev/null || :")
         entries = re.findall(r"(?m)^\w+ (\w+) [^\t\n]*\t?(.*)", log)
         copies = [self._copy_history(commit) for commit, _ in entries]

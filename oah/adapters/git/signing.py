@@ -48,7 +48,10 @@ def sign_unpushed(clone: GitClone, git: GitTransport, key: str, tip: str) -> str
 
 
 def _split(commit: bytes, copies: Mapping[str, str]) -> tuple[bytes, bytes]:
-    """Return a commit's headers with the signed parents and no signature, and the rest."""
+    """Split a raw commit into its headers and its message.
+
+    The headers lose any signature, and each parent is replaced with its signed copy from `copies`.
+    """
     headers, _, message = commit.partition(b"\n\n")
     headers = re.sub(
         rb"(?m)^parent (\w+)$",

@@ -60,7 +60,10 @@ class GitSpareCheckouts:
         finish: Callable[[], None],
         proceed: Proceed,
     ) -> None:
-        """See `SpareCheckouts`. LFS files and submodules need a credential, so the claim adds them."""
+        """Write a commit's files to `top`, without LFS files and submodules.
+
+        Those need a credential, so they are added when a session takes the spare.
+        """
         require_allowed(key.url, self.allowed)
         if not OBJECT_ID.fullmatch(commit):
             raise AgentError("the stored checkout has an invalid commit", code="repository_failed")

@@ -27,7 +27,10 @@ command -v source >/dev/null || source() {{ . "$@"; }}
 
 __oah_status=$?; __oah_dump after; exit "$__oah_status"
 """
-"""The command may replace the trap, or exit before the last line."""
+"""Shell code that records the environment variables before and after a command.
+
+It records the later ones both in a trap and on its last line, because the command may replace the trap or exit early.
+"""
 _LIST_PROCESSES = f"""\
 __oah_list_processes() (
   set +eux; unset IFS
@@ -44,13 +47,20 @@ __oah_list_processes() (
   exit 0
 ) 2>/dev/null
 trap __oah_list_processes EXIT"""
-"""The PTY host tags a command's processes with this limit, which a daemon keeps. The shell's ancestors have it too."""
+"""Shell code that lists the processes which a command leaves running.
+
+The PTY host tags a command's processes with a limit on file locks, which a daemon keeps. The shell's ancestors have
+that tag too, so they are skipped.
+"""
 _BASH_HOOK = f"""\
 if [ -n "${{BASH_EXECUTION_STRING-}}" ] && [ -z "${{OAH_VARIABLES_SET-}}" ]; then
   export OAH_VARIABLES_SET=1; . "${_SCRIPT_VARIABLE}"
 fi
 """
-"""Applies to `bash -c`, so not to a wrapper that starts the agent program. Nested shells keep their parent's values."""
+"""Shell code that loads the repository's variables in the shells that an agent starts.
+
+It applies to `bash -c`, so not to a wrapper that starts the agent program. Nested shells keep their parent's values.
+"""
 _LOGIN_HOOK = f'[ -z "${{{_SCRIPT_VARIABLE}-}}" ] || {{ export OAH_VARIABLES_SET=1; . "${_SCRIPT_VARIABLE}"; }}'
 _ADD_LOGIN_HOOK = """\
 for file in "$HOME/.profile" "$HOME/.zprofile"; do

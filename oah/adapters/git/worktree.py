@@ -34,7 +34,10 @@ BRANCH = "oah/{session}"
 HISTORY_COMMITS = 100
 """How far a worker's clone may be behind a session's base commit."""
 _ADD = ("worktree", "add", "--quiet", "--lock", "-f", "-f")
-"""--lock keeps git on another host from pruning a worktree that it cannot see. -f -f replaces an earlier entry."""
+"""The git arguments that add a worktree.
+
+--lock keeps git on another host from pruning a worktree that it cannot see. -f -f replaces an earlier entry.
+"""
 _SCRIPTS = Path(__file__).with_name("scripts")
 _REMOVE_LOCKS = """
 find "$(git rev-parse --absolute-git-dir)" -name objects -prune -o -name '*.lock' -type f -exec rm -f {} +

@@ -407,19 +407,25 @@ def _unite(first: Iterable[str], second: Iterable[str]) -> tuple[str, ...]:
 
 
 def _add_pending(previous: SessionHome | None, warnings: Sequence[FileWarning]) -> tuple[FileWarning, ...]:
-    """Repeat the losses of a run that ended before its agent started, unless there is a newer one."""
+    """Add the file warnings of an earlier run that ended before its agent started.
+
+    They are left out if `warnings` reports a newer loss.
+    """
     if previous is None or any(each.is_loss for each in warnings):
         return tuple(warnings)
     return (*previous.pending_warnings, *warnings)
 
 
 def _has_moved(previous: SessionHome | None, state: SessionHome) -> bool:
-    """Hosts with `shared` homes have one storage ID, so only their names differ."""
+    """Return whether the session's files are on another disk or host than before.
+
+    Hosts with `shared` homes have one storage ID, so their names are compared too.
+    """
     return previous is not None and (previous.place, previous.host) != (state.place, state.host)
 
 
 def _continue_from(previous: SessionHome, state: SessionHome, recovered: Recovered) -> SessionHome:
-    """Add the references that stay valid until the next save."""
+    """Add to `state` the snapshots and archives of the `previous` state, which stay valid until the next save."""
     state = replace(
         state,
         snapshot=recovered.snapshot,

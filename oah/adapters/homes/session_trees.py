@@ -48,7 +48,9 @@ class SavedSnapshot:
 
 
 class SessionTrees:
-    """Lives for one operation. Methods raise SnapshotDamaged, OSError or OahError.
+    """Saves, restores and removes one session's directories. An instance lives for one operation.
+
+    Methods raise SnapshotDamaged, OSError or OahError.
 
     Attributes:
         paths: The home, and the working directory unless the session names its own.
@@ -295,7 +297,10 @@ class SessionTrees:
         return copies
 
     def _remove(self, copies: Mapping[str, SavedFiles]) -> list[FileWarning]:
-        """Remove the home last, because its lock covers all directories."""
+        """Delete the session's directories, and return a warning for each one whose unsaved files were set aside.
+
+        The home is deleted last, because its lock covers all directories.
+        """
         warnings = []
         for name, copy in reversed(list(copies.items())):
             if name in self.paths:

@@ -150,7 +150,10 @@ def _match_stored(
     entries: Sequence[Entry],
     compare: CompareCommits | None,
 ) -> list[IndexPart]:
-    """Return an index from the stored checkout of the same commit, or else the newest. Without one, all is read."""
+    """Return an index of the new clone's files that a stored checkout already has, so that they need not be read.
+
+    It uses the checkout of the same commit, or else the newest. Without one, the index is empty and every file is read.
+    """
     candidates = [tree for tree in earlier if tree.commit]
     if compare is None or checkout.commit is None or not candidates:
         return []

@@ -69,7 +69,10 @@ class _Spare:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpareLimits:
-    """`has_room` returns whether the disks may keep their spares and this many more bytes."""
+    """The limits on the disk space of spare directories.
+
+    `has_room` returns whether the disks may keep their spares and this many more bytes.
+    """
 
     max_bytes: Callable[[], int]
     has_room: Callable[[int], bool]
@@ -144,7 +147,7 @@ class LocalSpareDirectories:
         return True
 
     def close(self, *, may_linger: bool) -> None:
-        """See `SpareDirectories`. The large part is not deleted here, so that the worker's exit stays quick."""
+        """Give up all spares. The working directories are deleted later, so that the worker's exit stays quick."""
         with self._lock:
             self._ready.clear()
         work, home = self._storage[WORK].close(), self._storage[HOME].close()

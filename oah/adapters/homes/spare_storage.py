@@ -26,7 +26,10 @@ def locate_spares(root: Path) -> Path:
 
 
 class SpareStorage:
-    """Thread-safe. Nothing is written to `root` before the first use."""
+    """Allocates and deletes one worker's private directories below `root`.
+
+    Thread-safe. Nothing is written to `root` before the first use.
+    """
 
     def __init__(self, root: Path, worker_id: str) -> None:
         self._root = root

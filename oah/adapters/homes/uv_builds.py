@@ -56,7 +56,10 @@ def adopt_build(build: UvBuild, roots: Mapping[str, Path]) -> None:
 
 
 def _identify_directory(path: Path, *, by_inode: bool) -> object:
-    """uv uses a directory's time of creation if it can read that, and otherwise its inode. Python cannot read it."""
+    """Return the value by which uv recognizes a directory: its time of creation, or else its inode.
+
+    Python cannot read the time of creation, so this runs `stat`.
+    """
     status = _require_direct(path).stat()
     if by_inode:
         return status.st_ino
@@ -77,7 +80,7 @@ def _read(path: Path) -> str:
 
 
 def _require_direct(path: Path) -> Path:
-    """A link in a repository can point anywhere."""
+    """Return `path`, or raise ValueError if it leads through a link. A link in a repository can point anywhere."""
     if resolve_path(path) != path:
         raise ValueError(f"{path} is reached through a link")
     return path

@@ -27,7 +27,10 @@ from oah.ports.bus import MAX_READ_ENTRIES, StreamEntry, StreamLimits, StreamSta
 TIMEOUT = timedelta(seconds=5)
 MAX_BLOCK = timedelta(seconds=15)
 _REFUSAL = re.compile("WRONGTYPE|invalid bulk length|too large|exhausted the last possible ID")
-"""Errors that a retry cannot fix. Others, such as those of full memory, a failover or a restart, are transient."""
+"""Matches the errors that a retry cannot fix.
+
+Others, such as those of full memory, a failover or a restart, are transient.
+"""
 
 _READ_GROUP = """
 local key = KEYS[1]

@@ -141,7 +141,10 @@ class ChangeRepository(Repository):
 
 
 def put_firing(transaction: Transaction, firing: PendingFiring) -> None:
-    """Store a schedule's firing in place of an unfinished one, whose repositories it covers too."""
+    """Store a schedule's firing of a change.
+
+    It replaces an unfinished firing of the same schedule, because the new one covers those repositories too.
+    """
     request = firing.request
     values = {
         "workspace_id": request.workspace_id,

@@ -23,7 +23,7 @@ from oah.ports.store.types import RunFence
 
 _SESSIONS_PER_TRANSACTION = 100
 _SEARCHED_SESSIONS = 5_000
-"""Bounds the search for a pool's sessions, because no index has the pool."""
+"""The most sessions to read in search of one pool's sessions, because no index includes the pool."""
 _SERVED_SESSIONS = 100
 
 
@@ -42,7 +42,10 @@ class GitDefinitionRepository(Repository):
         self._update_sessions(workspace_id, name, previous)
 
     def _update_sessions(self, workspace_id: WorkspaceId, name: str, previous: Mapping[str, Any] | None) -> None:
-        """Update the copies, which the API shows, 0.3.0 workers use, and sessions keep if the repository is deleted."""
+        """Update the copy of a repository's definition in each of its open sessions.
+
+        The API shows that copy, and workers of 0.3.0 use it. A session also keeps it if the repository is deleted.
+        """
         uses_it = sessions.c.options[("repository", "name")].as_string() == name
         query = select(sessions.c.id).where(uses_it).filter_by(workspace_id=workspace_id, closed_at=None)
         with self._database.read() as connection:

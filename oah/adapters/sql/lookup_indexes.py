@@ -16,7 +16,7 @@ HAS_LABELS = "labels <> '{}'"
 ID_SUFFIX_LENGTH = 4
 """The length of the shortest abbreviation of an ID."""
 CWD_SUFFIX_LENGTH = 200
-"""A whole path can be too long for an index entry."""
+"""How much of the end of a session's `cwd` is indexed. A whole path can be too long for an index entry."""
 
 LOOKUP_INDEXES = {
     "ix_sessions_watched": "sessions (workspace_id, created_at) WHERE labels ? 'oah.repository'",

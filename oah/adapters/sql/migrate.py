@@ -37,7 +37,7 @@ VERSION_TABLE = "oah_schema_revision"
 _RELEASED_VERSION_TABLES = ("oah_schema_version", "alembic_version")
 _LOCK_RETRIES = 5
 _PAUSE_SECONDS = 1.0
-"""Lets the statements finish that have waited behind the migration's locks."""
+"""The pause between attempts to migrate. It lets the statements finish that waited behind the migration's locks."""
 _OLDEST_LOCK_HOLDER = text("""
 SELECT pid, usename, application_name, relname
 FROM pg_locks JOIN pg_class ON pg_class.oid = relation JOIN pg_stat_activity USING (pid)

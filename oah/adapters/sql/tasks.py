@@ -80,7 +80,10 @@ class TaskRepository(Repository):
         self._write_checks(key, _CONFLICT if has_conflict else None)
 
     def _write_checks(self, key: PullRequestKey, value: Mapping[str, int] | None) -> None:
-        """The value rarely changes, so a read precedes the write."""
+        """Store a pull request's checks if they differ from the stored ones.
+
+        They rarely change, so a read precedes the write.
+        """
         row = _identify(key)
         with self._database.read() as connection:
             stored = connection.execute(select(pull_requests.c.checks).filter_by(**row)).first()
@@ -90,7 +93,11 @@ class TaskRepository(Repository):
 
 
 def list_describing_runs(connection: Connection, run_ids: Collection[str]) -> set[str]:
-    """Return those of the runs that describe an open session with a repository or a worktree. Retention keeps them."""
+    """Return the runs among `run_ids` that retention must keep, because a task's summary is built from them.
+
+    Only open sessions with a repository or a worktree count. Their summary uses the last run, the last diff, the last
+    publication and, if the session has no title, the first prompt.
+    """
     owners = set(connection.scalars(select(runs.c.session_id).where(runs.c.id.in_(run_ids))))
     columns = pick_columns(sessions, ("id", "state", "options", "worktree"))
     tasks = [
@@ -111,7 +118,7 @@ def _select_first(column: ColumnElement[Any]) -> Select[Any]:
 
 
 def _select_runs() -> list[ColumnElement[Any]]:
-    """Build the columns with each session's first prompt and the IDs of the runs that `Work` has."""
+    """Build the columns of a session's `Work`: its first prompt, and the IDs of its relevant runs."""
     own = runs.c.session_id == sessions.c.id
     newest = select(runs.c.id).where(own).order_by(runs.c.created_at.desc(), runs.c.id.desc()).limit(1)
     # A requeued run ends after newer ones.

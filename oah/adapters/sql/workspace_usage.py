@@ -145,7 +145,10 @@ def find_responsible_actor(sql: Statements, run_id: RunId) -> str | None:
 
 
 def resolve_actors(sql: Statements, actors: Mapping[RunId, str | None]) -> dict[RunId, str | None]:
-    """Take the actors of runs, and replace each agent's run with the actor of that run. Each level costs one query."""
+    """Return the actor for whom each run's usage counts, given the actor that submitted each run.
+
+    A run that another run submitted gets the actor of its first ancestor. Each level of ancestors costs one query.
+    """
     resolved = dict(actors)
     for _ in range(MAX_TREE_DEPTH):
         parents = {run_id: parent for run_id, actor in resolved.items() if (parent := find_run(actor)) is not None}

@@ -1,4 +1,4 @@
-"""Connect a request that has a session key to its sessions."""
+"""Build the service that finds or creates the session for a request's session key."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from oah.services.runs.keyed_sessions import KeyedSessions
 
 
 def build_keyed_sessions(state: ApiState, caller: Principal, body: SessionBody, key: str) -> KeyedSessions:
-    """Build the service for a key in the caller's workspace. Raises `Forbidden` for a run key."""
+    """Build the service for a session key in the caller's workspace.
+
+    Raises `Forbidden` if the caller has authenticated with a run key.
+    """
     if caller.fence is not None:
         raise Forbidden("a run key cannot use a session key", hint="find a child's session with an idempotency key")
     context = state.context

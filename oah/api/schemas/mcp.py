@@ -21,7 +21,7 @@ VERSIONS = (_STATELESS, *_WITH_HANDSHAKE)
 _VERSION_KEY = "io.modelcontextprotocol/protocolVersion"
 _SERVER_KEY = "io.modelcontextprotocol/serverInfo"
 _UNCACHED = {"ttlMs": 0, "cacheScope": "private"}
-"""The tools depend on the caller's key."""
+"""The fields that tell a client not to cache a reply, because the tools depend on the caller's key."""
 
 INVALID_PARAMS = -32602
 _METHOD_NOT_FOUND = -32601
@@ -56,7 +56,7 @@ class Revision:
         return Reply({"error": {"code": code, "message": message}}, status if self.is_stateless else 200)
 
     def describe_server(self, method: str, params: Mapping[str, Any], offer: Offer) -> Reply:
-        """Answer any method except `tools/call`."""
+        """Answer a request about the server or its list of tools. Any other method gets a protocol error."""
         tools = {"tools": [each.describe() for each in offer.tools]}
         server = {"capabilities": {"tools": {}}, "instructions": offer.instructions}
         results: dict[str, Mapping[str, Any]]
@@ -81,7 +81,10 @@ class Revision:
 
 
 def read_conversation(params: Mapping[str, Any]) -> Conversation:
-    """Return the conversation of a tool call. Codex names its thread, and other programs leave that to the model."""
+    """Identify the client's conversation to which a tool call belongs.
+
+    Some programs send their thread's ID in `_meta`. With others, the model passes a name as an argument of the call.
+    """
     places = ((params.get("_meta"), "threadId"), (params.get("arguments"), CONVERSATION))
     return Conversation.identify(*(fields.get(name) for fields, name in places if isinstance(fields, dict)))
 

@@ -21,7 +21,10 @@ _HAS_EXITED = re.compile(r"^the program (exited|ended) ")
 
 
 class StartCheck:
-    """Checks the programs on `path`. A worker that never had git is not broken without it."""
+    """Tests whether an agent program or git can still start from the search path `path`.
+
+    A worker that never had git does not count as broken without it.
+    """
 
     def __init__(self, profiles: Mapping[str, Profile], path: str) -> None:
         self._profiles = profiles

@@ -39,7 +39,10 @@ def remove_leftovers(directory: Path) -> None:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Use cp, because shutil keeps neither hard links nor owners, and fails on sockets."""
+    """Copy a directory, and give the copy the name `target` once it is complete and on disk.
+
+    This uses cp, because shutil keeps neither hard links nor owners, and fails on sockets.
+    """
     draft = _scratch_path(target)
     remove_leftovers(target)
     try:

@@ -73,7 +73,10 @@ def _list_server_logs(data_dir: Path) -> list[Path]:
 
 
 def _has_database_open(data_dir: Path) -> bool:
-    """Look for SQLite's record locks, which are independent of file locks."""
+    """Return whether any process has the data directory's SQLite database open.
+
+    This tests SQLite's record locks, which are independent of file locks.
+    """
     try:
         with (data_dir / "oah.db-shm").open("r+b") as file:
             fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -191,7 +191,11 @@ def _examine_key(client: Client) -> list[Finding]:
 def _examine_capacity(
     connection: Connection, workers: Sequence[documents.Worker], *, is_judged: bool
 ) -> Iterator[Finding]:
-    """Check that the fleet can take runs. A paused fleet need not, unless the server reports runs that wait for it."""
+    """Check that the workers can take runs.
+
+    Having no worker that accepts runs is only a warning during a pause, if the server judges problems (`is_judged`).
+    That server reports any runs that need a worker.
+    """
     client = connection.client
     if not workers and (connection.is_private or is_scaled_to_zero(_read_scaling(client)[1])):
         yield ok("workers", "scaled to zero until a run arrives")
@@ -231,7 +235,8 @@ def check_workers(
 ) -> Iterator[Finding]:
     """Check that workers can take runs and use this release.
 
-    Unless they are `needed`, having none is a warning. `is_judged` means that the server reports their pressure.
+    If workers are not `needed`, having none is only a warning. `is_judged` means that the server's list of problems
+    already covers their resource pressure.
     """
     accepting = _list_accepting(workers)
     report = fail if needed else warn
@@ -297,7 +302,10 @@ def check_leader(controller: documents.Controller | _Leadership) -> Iterator[Fin
 
 
 def check_queue(queue: documents.QueueHealth, *, is_judged: bool = False) -> Iterator[Finding]:
-    """Check that live workers can claim the ready sessions, unless the server has judged that."""
+    """Check that live workers can claim the ready sessions, and that no ready session is stale.
+
+    `is_judged` skips the first check, because the server's list of problems already covers it.
+    """
     waiting, schedulable = queue.get("uniqueReadySessionCount") or 0, queue.get("readySessionCount") or 0
     if waiting > schedulable and not is_judged:
         yield warn(

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from oah.core import documents
 
 _OVERDUE = timedelta(minutes=15)
-"""Longer than the longest interval that `OAH_WATCH__POLL_SECONDS` allows."""
+"""A poll is overdue after this time, which exceeds the longest interval that `OAH_WATCH__POLL_SECONDS` allows."""
 
 
 def examine_watches(client: Client) -> Iterator[Finding]:

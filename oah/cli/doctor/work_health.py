@@ -21,7 +21,7 @@ _PROVIDER_PROBLEMS = {
 }
 _CONNECTIONS_PER_WORKER = 3
 _OTHER_CONNECTIONS = 12
-"""Two for each of the chart's six other processes."""
+"""The database connections that processes other than workers need: two for each of the chart's six."""
 _CONNECTIONS_HINT = "raise max_connections, or put PgBouncer in front of PostgreSQL"
 
 

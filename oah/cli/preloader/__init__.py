@@ -6,6 +6,6 @@ that asks. It forks before it reads a request, so it never holds a key, a settin
 It is only a cache. If it is missing, hung, stale or unsuitable, the command starts a new interpreter. That server
 copies itself after its imports and before it reads its configuration, and the copy replaces the preloader.
 
-A fork inherits the rights and limits of the preloader. It therefore serves only a caller whose own are the same, and
-who can read a token among the projects' data. An agent fails the first test in every sandbox.
+A fork inherits the rights and limits of the preloader. The preloader therefore serves only a caller that has the same
+rights and limits, and that can read a token among the projects' data. An agent in a sandbox never has the same rights.
 """

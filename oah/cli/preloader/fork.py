@@ -36,7 +36,10 @@ def _receive_number(connection: socket.socket, name: str) -> int:
 
 
 class ForkHandle:
-    """A fork, with an interface like `subprocess.Popen`. `reap` is called after its exit, and returns the exit code."""
+    """A handle for a forked process, with an interface like that of `subprocess.Popen`.
+
+    The handle calls `reap` once the process has exited, to get its exit code.
+    """
 
     def __init__(self, pid: int, reap: Callable[[], int]) -> None:
         self.pid = pid

@@ -50,7 +50,11 @@ def preload(modules: Iterable[str]) -> None:
 
 
 class ForkServer:
-    """Serves the connections that `accept` returns whenever `door` is readable. It returns None to end the server."""
+    """Forks a process for each incoming connection, and later reports that process's exit code.
+
+    `door` is the socket that becomes readable when a connection arrives. `accept` then returns the connection, or None
+    to end the server.
+    """
 
     def __init__(self, door: socket.socket, accept: Callable[[], socket.socket | None]) -> None:
         self._door = door
@@ -61,7 +65,11 @@ class ForkServer:
         """Each fork's ID and connection, by the descriptor that is watched: first the connection, and then a pidfd."""
 
     def serve(self, should_end: Callable[[], bool] = lambda: False) -> socket.socket | None:
-        """Return a connection in each new fork. In the server, return None at its end, which is checked each minute."""
+        """Fork for each connection until the server ends.
+
+        In each new fork, this method returns that fork's connection. In the server, it returns None at the end.
+        `should_end` is checked at least once a minute.
+        """
         while not should_end():
             for descriptor, _ in self._poll.poll(_CHECK_MILLISECONDS):
                 if descriptor != self._door.fileno():
@@ -100,9 +108,10 @@ class ForkServer:
 
 
 def become(connection: socket.socket, request: Mapping[str, Any], streams: Mapping[int, int]) -> None:
-    """Give a fork its own Unix session, and the directory and variables of the request. Then announce its ID.
+    """Turn a new fork into the requested process, and send its process ID to the caller.
 
-    `streams` maps standard descriptors to the received ones that replace them. Raises OSError.
+    The fork gets its own Unix session, and the working directory and variables of the request. `streams` maps standard
+    descriptors to the received ones that replace them. Raises OSError.
     """
     os.setsid()
     try:

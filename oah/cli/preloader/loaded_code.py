@@ -12,7 +12,10 @@ import oah
 
 
 class _Stamp(NamedTuple):
-    """The version of a file. Its change time would not do: uv changes that whenever it links the file elsewhere."""
+    """Identifies one version of a file.
+
+    It omits the file's ctime, because uv changes that whenever it hard-links the file elsewhere.
+    """
 
     inode: int = 0
     size: int = 0

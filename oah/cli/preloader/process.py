@@ -34,9 +34,12 @@ _SERVER_MODULES = (
     "oah.bootstrap.session_worker",
     "oah.cli.supervisor.private_start",
 )
-"""Loading them must read no settings, leave nothing open and start no thread."""
+"""The modules that the preloader imports. An import must read no settings, leave nothing open and start no thread."""
 _READ_LATER = ("PATH", "USER", "LOGNAME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME")
-"""The variables that may differ between callers. The interpreter or an import may have read any other."""
+"""The environment variables in which a caller may differ from the preloader.
+
+All others must be equal, because the interpreter or an import may already have read them.
+"""
 _REQUEST_SECONDS = 10
 
 
@@ -92,7 +95,10 @@ def _run_preloader(started_ns: int, variables: Mapping[str, str]) -> bool:
 
 
 class Preloader:
-    """Takes the place of any earlier preloader. Raises OSError, also if the projects' directory does not exist."""
+    """Listens on the preloader's socket, and forks a private server for each command that asks for one.
+
+    The constructor stops any earlier preloader. It raises OSError, also if the projects' directory does not exist.
+    """
 
     def __init__(self, directory: Path, code: LoadedCode, variables: Mapping[str, str]) -> None:
         self._variables = variables
@@ -129,7 +135,7 @@ class Preloader:
         return self._listener.accept()[0]
 
     def _obey(self, connection: socket.socket) -> bool:
-        """Turn this fork into the caller's server, unless the request must be refused."""
+        """Turn this fork into the caller's server and return True, or refuse the request and return False."""
         connection.settimeout(_REQUEST_SECONDS)
         if (received := receive(connection)) is None:
             return False

@@ -23,13 +23,19 @@ def find_peer(connection: socket.socket) -> int:
 
 
 def read_credentials(pid: int) -> list[str]:
-    """Return the users, capabilities and filters of a process, even of one that hides itself. Raises OSError."""
+    """Return the lines of `/proc/PID/status` with a process's users, capabilities and filters.
+
+    They are readable even if the process hides its other details. Raises OSError.
+    """
     status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8", errors="replace")
     return [line for line in status.split("\n") if line.startswith(_CREDENTIALS)]
 
 
 def is_confined() -> bool:
-    """Return whether this process may be in a sandbox. Landlock's rules cannot be read, so they cannot be compared."""
+    """Return whether this process may be in a sandbox, which `NoNewPrivs` indicates.
+
+    The rights of such a process cannot be compared with another's, because Landlock's rules cannot be read.
+    """
     return "NoNewPrivs:\t0" not in read_credentials(os.getpid())
 
 

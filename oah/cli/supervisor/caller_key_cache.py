@@ -38,9 +38,10 @@ class _Entry:
 
 
 class CallerKeyCache:
-    """Thread-safe. A session has the variables of its last `oah exec`, or else those of a shell that was offered.
+    """Thread-safe cache of the provider keys that each session gets from its caller.
 
-    `read` builds the keys that some variables give a session.
+    The keys are read from the variables of the session's last `oah exec`, or else from those passed to `offer`. `read`
+    builds the keys that some variables give a session.
     """
 
     def __init__(
@@ -59,7 +60,11 @@ class CallerKeyCache:
             self._store(handover.session["id"], entry)
 
     def offer(self, shell: Variables, session_id: str | None = None) -> None:
-        """Use a shell's variables for the sessions that have none. With a session, do not replace an earlier shell."""
+        """Use a shell's variables for the sessions that have no variables from `oah exec`.
+
+        With `session_id`, they apply to that session. They then apply to the others only if no shell was offered
+        before.
+        """
         with self._lock:
             if session_id is None or self._shell is None:
                 self._shell = shell

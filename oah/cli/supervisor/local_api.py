@@ -16,7 +16,7 @@ _WORK_FIELDS = ("ready", "running", "waiting", "unserved", "bound")
 
 
 class LocalApi:
-    """Each method raises Unavailable if the API does not answer."""
+    """A minimal client for the supervisor's own API. Each method raises Unavailable if the API does not answer."""
 
     def __init__(self, plan: StackPlan) -> None:
         self._plan = plan
@@ -41,7 +41,7 @@ class LocalApi:
         return bool(self._get("/v1/runs?status=queued&status=running&status=waiting_tool&limit=1")["items"])
 
     def has_executing_runs(self) -> bool:
-        """Return whether any run is recorded as having an agent, which a sleeping one has not."""
+        """Return whether any run is active and not asleep, so that it should have an agent process."""
         runs = self._get("/v1/runs?status=running&status=waiting_tool")["items"]
         return any(not (each.get("wait_reason") or {}).get("asleep") for each in runs)
 

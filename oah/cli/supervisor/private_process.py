@@ -82,7 +82,10 @@ def _has_directory() -> bool:
 
 
 def _listen(data_dir: Path) -> tuple[socket.socket, str] | tuple[None, None]:
-    """Take over the socket, unless the workers of `oah up` need it or the file system has no sockets."""
+    """Listen on the data directory's control socket, and return it with its token.
+
+    Returns two Nones if `oah up` is running, whose workers need that socket, or if the file system has no sockets.
+    """
     with suppress(OSError):
         if not read_published_settings(data_dir):
             return listen(data_dir)

@@ -1,4 +1,6 @@
-"""Serve the sessions of `oah exec` for `oah up`, a terminal or a script. They differ only in their lifetime.
+"""Serve the sessions of `oah exec`, as part of `oah up` or of a private server.
+
+The supervisors for `oah up`, a terminal and a script differ only in their lifetime.
 
 The supervisor collects the demand, lets `decide` choose the pools, and gives them to the session worker. It keeps the
 callers' keys, which every worker requests at each run.
@@ -66,7 +68,7 @@ class _Session:
 
     @property
     def has_caller(self) -> bool:
-        """Whether a command follows it or has detached it."""
+        """Whether a command follows the session, or has left it to finish its runs in the background."""
         return bool(self.followers) or self.detachment is not None
 
     @property
@@ -76,7 +78,11 @@ class _Session:
 
 
 class Supervisor:
-    """Thread-safe. `token` is that of its socket, or None if it has none and so no later command could find it."""
+    """Tracks the connected commands and their sessions, and tells the session worker which pools to serve.
+
+    Thread-safe. `token` is the secret of the supervisor's socket. It is None if there is no socket, so that no later
+    command could find this supervisor.
+    """
 
     def __init__(
         self,
@@ -151,7 +157,7 @@ class Supervisor:
             self._worker.wait_ready()
 
     def stay(self, wanted: WhileUsed | None = None) -> None:
-        """Wait for further commands after the last one has left."""
+        """Keep the server running after its last command has left, so that later commands can use it."""
         with self._lock:
             if self._token is not None:
                 self._lifetime = supervision.extend(self._lifetime, wanted or WhileUsed())
@@ -172,7 +178,7 @@ class Supervisor:
         self.stay(supervision.OPEN)
 
     def end(self, ending: Ending) -> bool:
-        """Accept no further commands. Return whether that interrupts runs that no command follows."""
+        """Accept no further commands. Return whether ending interrupts a run that no command follows."""
         with self._lock:
             needed = self._needed
             self._record_ending(ending)
@@ -183,7 +189,10 @@ class Supervisor:
         return interrupts
 
     def leave(self, visit: Visit, *, finished: bool) -> bool:
-        """End a command's use of the server, and return whether that ends it. A killed command has not `finished`."""
+        """Record that a command has disconnected, and return whether the server exits as a result.
+
+        `finished` is false if the command was killed.
+        """
         with self._lock:
             was_over = self.is_over
             self._visits.remove(visit)
@@ -211,7 +220,11 @@ class Supervisor:
         return self._key_cache.find(session_id, may_reload=session_id not in self.list_sessions())
 
     def share_caller_keys(self, session_id: str) -> CallerKeys | None:
-        """Like `find_caller_keys`, for another process's worker. A server that works only for commands has none."""
+        """Return a session's caller keys for a worker in another process, or None if it gets none.
+
+        Only a server that runs the work of all sessions shares keys. A server that serves only the sessions of its own
+        commands always returns None. Raises AgentError or Unavailable.
+        """
         return self.find_caller_keys(session_id) if supervision.serves_all(self._lifetime) else None
 
     # --- the loop ---
@@ -223,7 +236,10 @@ class Supervisor:
         self._over.set()
 
     def poll(self) -> None:
-        """Read the load and decide again. No pool is given up while its load is unknown."""
+        """Read the pools' load, and decide again which pools to serve.
+
+        No pool is given up while its load is unknown.
+        """
         with suppress(Unavailable, OSError, ValueError):
             self._read_load()
         ending = self._read_ending()
@@ -237,7 +253,10 @@ class Supervisor:
             self._ending = ending
 
     def _read_ending(self) -> Ending | None:
-        """Notice that another supervisor has taken over the socket, or that the data is gone."""
+        """Return why this supervisor must end, or None if it may continue.
+
+        It must end if another supervisor has taken over the socket, or if the socket's token is gone.
+        """
         if self._token is None or isinstance(self._lifetime, Forever):
             return None
         token = read_token(self._data_dir)

@@ -39,7 +39,10 @@ def list_edits(files: Iterable[FilePatch]) -> tuple[dict[str, str], ...]:
 
 
 def _read_sides(file: FilePatch) -> tuple[str, str]:
-    """Return the text of the hunks before and after the change. The second starts with any change that has no lines."""
+    """Return the old and the new text of a file's hunks.
+
+    The new text starts with a note for each change that has no lines, such as a rename or a new mode.
+    """
     header, _, hunks = file.text.decode(errors="replace").partition("\n@@ ")
     facts = [f"[{line}]" for line in header.split("\n") if line.startswith(("rename from", "new mode", "deleted file"))]
     facts += ["[binary content]"] * file.binary

@@ -18,7 +18,10 @@ from oah.errors import AgentError
 _PLACEHOLDER = re.compile(r"\{(value|toml|json)\}")
 _VARIABLE = re.compile(r"\$\{(\w+)(?::-([^}]*))?\}")
 _AWAIT_SERVER = {"required": True, "startup_timeout_sec": 60}
-"""Otherwise the program begins a turn without a slow server, and ignores one that fails."""
+"""The fields that make the program wait for an MCP server.
+
+Without them, it begins a turn before a slow server is ready, and ignores a server that fails.
+"""
 
 
 @dataclass(slots=True)
@@ -104,7 +107,11 @@ def _add_servers(
 
 
 def _add_inherited_servers(launch: Launch, servers: Mapping[str, Any], env: Mapping[str, str]) -> None:
-    """Add the user's servers. The program alone would start without one that lacks a variable, too."""
+    """Add the user's own MCP servers to the launch.
+
+    A server that needs a missing variable is skipped with a warning. Without OAH, the program would also start without
+    it.
+    """
     for name, server in servers.items():
         references = _VARIABLE.finditer(json.dumps(server))
         if missing := next((each[1] for each in references if each[2] is None and each[1] not in env), None):

@@ -26,12 +26,20 @@ _APPROVING = re.compile(
     re.IGNORECASE,
 )
 _OWNED_JSON = re.compile(r"\$schema|env|cleanupPeriodDays|forceLogin\w+|(aws|gcp)[A-Z]\w+|\w+Helper")
-"""Variables and the provider pass by their own rules. A clean-up would delete the session's conversation."""
+"""Matches the entries of a user's `settings.json` that the agent does not inherit.
+
+Variables and the provider are passed by their own rules. The program's clean-up would delete the session's
+conversation.
+"""
 _OWNED_TOML = re.compile(
     r"model_providers?|\w+_base_url|forced_\w+|\w+_credentials_store|otel|mcp_servers|developer_instructions"
     r"|profiles?|projects|history|sqlite_home|log_dir|memories"
 )
-"""The same, and the places of the program's state. It would rewrite its memories from one session's state."""
+"""Matches the entries of a user's `config.toml` that the agent does not inherit.
+
+They include the provider and the places of the program's state. The program would otherwise rewrite the user's memories
+from one session's state.
+"""
 _MODES = ("acceptEdits", "auto", "bypassPermissions", "dontAsk", "plan")
 _MAX_PROJECT_NAME = 200
 _TRUST = re.compile(r"trust|approv|^allowed|^(en|dis)able.*mcp", re.IGNORECASE)
@@ -132,7 +140,10 @@ def remove_overridden(settings: Json, project: Json) -> dict[str, Any]:
 
 
 def add_beneath(config: Json, settings: Json, directory: str) -> dict[str, Any]:
-    """Add the user's settings to OAH's, which keep their priority. `directory` is the program's in the session."""
+    """Merge the user's `settings` into OAH's `config`, whose values take precedence.
+
+    `directory` is the program's own directory in the session's home. It replaces `SESSION_DIRECTORY` in the keys.
+    """
     merged = dict(config)
     for template, value in settings.items():
         name = template.replace(SESSION_DIRECTORY, directory)

@@ -10,7 +10,10 @@ MAX_EXCERPT_CHARACTERS = 8_000
 _MAX_STEPS = 3
 _TIME = r"\d{4}-\d\d-\d\dT[\d:.]+Z "
 _STREAM = "[0-9a-f]{2}[OE]"
-"""GitLab puts this code after the time. A space follows it, or a plus sign if the line continues the previous one."""
+"""Matches the stream code that GitLab puts after a log line's time.
+
+A space follows it, or a plus sign if the line continues the previous one.
+"""
 _CONTINUATION = re.compile(rf"\n{_TIME}{_STREAM}\+")
 _TIMESTAMP = re.compile(rf"^\ufeff?{_TIME}(?:{_STREAM}(?:[ +]|$))?", re.MULTILINE)
 _STEP = re.compile(r"^(?=##\[group\]Run |Post job cleanup\.|⭐ Run )", re.MULTILINE)

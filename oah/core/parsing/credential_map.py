@@ -46,11 +46,17 @@ _SETTING_SUFFIX = re.compile(
 _URL_PASSWORD = re.compile(rb"://[^\s/:@]*:(?!\$)([^\s/]+)@")
 
 _RUN = re.compile(rb"(?:[A-Za-z_][\w-]*=(?=[\w+/-]))?(?:[a-z]{2,}[/_-]|AKIA|ASIA)*([\w+/=-]+)")
-"""The group leaves out a variable's name and a prefix such as `sk_live_`."""
+"""Matches a run of characters that could be a token.
+
+Group 1 leaves out a variable's name and a prefix such as `sk_live_`.
+"""
 _MIN_TOKEN_BYTES = 16
 _ALTERNATION = re.compile(rb"[A-Za-z](?=\d)|\d(?=[A-Za-z])|[a-z](?=[A-Z](?![a-z]{2}))")
 _MIN_ALTERNATIONS = 4
-"""Names such as `v1alpha1` change between letters and digits less often than generated text."""
+"""How often a text must change between letters and digits to count as generated.
+
+Names such as `v1alpha1` change less often.
+"""
 _UNBROKEN = re.compile(rb"(?=[A-Za-z]{0,32}\d)[A-Za-z\d]{16}|(?=\d{0,11}[a-f])[\da-f]{12}")
 
 _PEM = re.compile(rb"-----BEGIN ([A-Z\d ]+)-----((?:(?!-----).)*)-----END \1-----", re.DOTALL)
@@ -116,7 +122,10 @@ def _find_in_lines(lines: list[re.Match[bytes]]) -> Iterator[_Span]:
 
 
 def _holds_credential(field: re.Match[bytes]) -> bool:
-    """A word counts as the value of `PASSWORD` or `PASSWORD_PROD`, but not of `PASSWORD_ENCODER`."""
+    """Return whether the value of a field that is named like a secret may be a credential.
+
+    A plain word counts as one for `PASSWORD` or `PASSWORD_PROD`, but not for `PASSWORD_ENCODER`.
+    """
     value = field["value"].strip(b"\"'")
     is_setting = _SETTING_SUFFIX.fullmatch(field["suffix"] or b"") and _PLAIN_SETTING.fullmatch(value)
     return not (is_setting or _NO_CREDENTIAL.fullmatch(value))

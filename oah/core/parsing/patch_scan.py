@@ -19,7 +19,10 @@ def patch_contains_secret(patch: bytes, mask: SecretMask) -> bool:
 
 
 def _search_hunk(lines: list[bytes], mask: SecretMask) -> bool:
-    """Each line has a length letter and base85 data. Only the last one is padded, which zlib ignores."""
+    """Return whether the lines of a binary hunk contain one of the mask's values.
+
+    Each line has a length letter and base85 data. Only the last line is padded, which zlib ignores.
+    """
     decompressor, window = zlib.decompressobj(), b""
     for start in range(0, len(lines), _LINES_PER_CHUNK):
         encoded = b"".join(line[1:] for line in lines[start : start + _LINES_PER_CHUNK])

@@ -29,9 +29,15 @@ FRAGMENT_BYTES = 16
 
 _WORD_BYTES = 8
 _MIN_HELD_BYTES = 4
-"""A shorter possible start of a secret is not held back, because that would hide typed characters and prompts."""
+"""A stream holds back the possible start of a secret only from this length on.
+
+Holding back a shorter one would hide typed characters and prompts.
+"""
 _MIN_CREDENTIAL_BYTES = 4
-"""A line or fragment with less credential material would match other files of the same format by chance."""
+"""The least credential material that a line or a fragment needs to be masked on its own.
+
+With less, it would match other files of the same format by chance.
+"""
 _MAX_ENCODED_BYTES = 4096
 _ZEROS = re.compile(rb".?-?0+|.{0,4}(?:MDAw)+.{0,4}")
 """A run of zeros, also in base64. Each placeholder of the proxy ends with one, and so do many ordinary numbers."""
@@ -51,7 +57,10 @@ _RUN_KEYS = {
     },
 }
 _RUN_KEY_NEEDLES = {half for start in _RUN_KEYS for half in (start[:6], start[6:]) if half}
-"""A line break in base64 leaves one half intact."""
+"""The strings whose presence suggests a run key: both halves of each form of its prefix.
+
+A line break in base64 leaves one half intact.
+"""
 _TO_ASTERISKS = bytes(byte if byte in b"\r\n" else ord("*") for byte in range(256))
 
 

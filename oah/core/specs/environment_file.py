@@ -22,7 +22,10 @@ from oah.errors import InvalidRequest
 
 _MAX_INTEGER_BITS = 4096
 _MAX_KEY_PARTS = 4
-"""A valid key has at most two parts. A slightly longer one gets a more exact error from the validation."""
+"""The most parts that a dotted key in the file may have.
+
+A valid key has at most two. A slightly longer one is let through, because the validation gives a more exact error.
+"""
 _STORED_ONLY = "only the stored repository can set it; remove it here, and use `oah repo set` or `oah apply`"
 
 

@@ -367,9 +367,10 @@ class SessionStore(Protocol):
     def open_keyed_session(
         self, workspace_id: WorkspaceId, key: str, new: Session | None, once: Idempotency | None
     ) -> tuple[Session, KeyOutcome] | None:
-        """Return the key's open session, or else store `new` under the key. Without either, return None.
+        """Return the open session that has `key`, and whether it was found, created or replayed.
 
-        A repeated request gets its first session, even if that has closed. Raises `Conflict` if the hashes differ.
+        If no open session has the key, `new` is stored under it. If `new` is None too, the result is None. A request
+        that repeats `once` gets its first session, even if that has closed. Raises `Conflict` if its content differs.
         """
         ...
 
@@ -378,7 +379,7 @@ class SessionStore(Protocol):
         ...
 
     def get_overviews(self, session_ids: Collection[SessionId]) -> dict[SessionId, SessionOverview]:
-        """Return the first prompt and the active run of each session."""
+        """Return the first prompt, the active run and the newest run of each session."""
         ...
 
     def get_session_agents(self, session_ids: Collection[SessionId]) -> dict[SessionId, str]:
@@ -411,12 +412,16 @@ class SessionStore(Protocol):
     ) -> Session:
         """Update a session's columns. `options` are merged, and None removes one.
 
-        Raises Conflict `session_busy` if a setting would change while a run is active, or with `only_if_idle` queued.
+        Raises Conflict `session_busy` if a setting would change while a run is active. With `only_if_idle`, a queued
+        run counts too.
         """
         ...
 
     def apply_pending_settings(self, fence: RunFence) -> Session | None:
-        """Give a session the settings that its starting run carries, once. Return None if the attempt is fenced out."""
+        """Move the settings that a starting run carries to its session, and return the session.
+
+        A repeated call changes nothing. Returns None if the attempt is fenced out.
+        """
         ...
 
     def move_key(self, source: SessionId, key: str, new: Session, *, once: Idempotency | None, by: str) -> Session:
@@ -431,11 +436,14 @@ class SessionStore(Protocol):
         ...
 
     def relocate_sessions(self, moves: PathMoves, *, place: str) -> list[Session]:
-        """Update the directories of the sessions whose home is at `place` or nowhere yet, and return those sessions."""
+        """Apply `moves` to the paths that sessions have recorded, and return the sessions that have changed.
+
+        Only the sessions whose home is on the disk `place`, or on no disk yet, are affected.
+        """
         ...
 
     def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str = "system") -> Session:
-        """Close a session, or mark it `closing` while it still has runs.
+        """Close a session, or mark it `closing` while it still has runs. Repeated calls have no effect.
 
         Raises Conflict `session_busy` if a run is active.
         """
@@ -470,7 +478,7 @@ class RunStore(Protocol):
 
     def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run: ...
     def has_used(self, workspace_id: WorkspaceId | None, *, pool: str | None = None, worker: str | None = None) -> bool:
-        """Return whether a stored session has this pool, or else whether a stored attempt had this worker."""
+        """Return whether a stored attempt has had `worker`, or without one, whether a stored session has `pool`."""
 
     def list_runs(self, where: RunFilter) -> Page[Run]:
         """List runs, newest first, without results and with inputs cut to `INPUT_EXCERPT_CHARS` + 1 characters."""

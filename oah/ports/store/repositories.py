@@ -28,10 +28,10 @@ class RepositoryStore(Protocol):
         """Store the session's checkout state, or return False if the fence no longer matches."""
 
     def find_environment_file(self, workspace_id: WorkspaceId, name: str) -> tuple[SessionId, FileCopy] | None:
-        """Return a stored repository's newest session that has looked for its file, with the result."""
+        """Return a repository's newest session that has looked for the environment file, and what it found."""
 
     def list_served(self, pool: str) -> list[SpareKey]:
         """Return the repository of each of a pool's recent sessions that has checked one out, newest first."""
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
-        """Return the whole change as the latest run captured it."""
+        """Return the diff of all of a session's work, as its latest run captured it."""

@@ -148,7 +148,10 @@ class AlreadyActive:
 
 @dataclass(frozen=True, slots=True)
 class SessionHeld:
-    """Start result: the session is held. The caller frees it to the held state."""
+    """Start result: no run was started, because the session is held.
+
+    The caller gives up its claim, and marks the session as held in the broker.
+    """
 
     session_id: SessionId
     reasons: tuple[HoldReason, ...]
@@ -174,7 +177,10 @@ class SessionOnOtherHost:
 
 @dataclass(frozen=True, slots=True)
 class NothingEligible:
-    """Start result: the session has no eligible run. The caller frees it to the idle state."""
+    """Start result: no run was started, because the session has no queued run that is due.
+
+    The caller gives up its claim, so that the session becomes idle in the broker.
+    """
 
     session_id: SessionId
 

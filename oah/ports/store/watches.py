@@ -46,7 +46,7 @@ class WatchStore(Protocol):
         """Ask for an early poll that reads these items."""
 
     def take_named_items(self) -> list[tuple[str, ItemRef]]:
-        """Remove and return the items of all such requests, each with its watch's ID."""
+        """Remove and return the items that `name_items` has stored, each with its watch's ID."""
 
     def begin_poll(self, watch: Watch, at: datetime) -> bool:
         """Record the start of a poll, or return False if another one has begun since the watch was read."""
@@ -65,7 +65,10 @@ class ThreadStore(Protocol):
         """Return the IDs of the watches with a thread that waits for its run."""
 
     def list_marks(self, watch: Watch) -> dict[ItemRef, tuple[int, SessionMark | None]]:
-        """Return the version of each active thread, and the mark of its session if that exists. This is cheap."""
+        """Return each active thread's version, and a summary of its session if that exists.
+
+        This query is cheap. The summary changes whenever anything happens in the session.
+        """
 
     def record_outcome(self, watch: Watch, number: int, state: str) -> None:
         """Record that a pull request is open, merged or closed, if a session has opened it."""

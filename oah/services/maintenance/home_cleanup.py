@@ -22,7 +22,10 @@ log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class HomeCleanup:
-    """Checks `window` sessions at a time, for as long as that finds expired ones. An `age` of None disables cleanup."""
+    """Deletes the directories of the sessions that closed more than `age` ago. An `age` of None disables cleanup.
+
+    Each call checks `window` sessions at a time, for as long as it finds expired ones.
+    """
 
     store: RetentionStore
     at: SessionDirectoryCleaner

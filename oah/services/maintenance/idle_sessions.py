@@ -34,7 +34,10 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IdleSessionCloser:
-    """`allowed` holds the URL prefixes of the repositories whose forges this process may contact."""
+    """Closes the idle sessions that hold no work.
+
+    `allowed` holds the URL prefixes of the repositories whose forges this process may contact.
+    """
 
     sessions: SessionStorageStore
     repositories: RepositoryStore
@@ -75,7 +78,10 @@ class IdleSessionCloser:
         return None
 
     def _examine(self, idle: IdleSession) -> Verdict:
-        """Reach a verdict. It is recorded unless the snapshot cannot be read, which may change by the next pass."""
+        """Decide whether an idle session holds work, and record that verdict.
+
+        If the snapshot cannot be read, the session stays open and nothing is recorded, so the next pass tries again.
+        """
         try:
             verdict = Verdict(self._find_work(idle))
         except (Conflict, ValueError) as error:

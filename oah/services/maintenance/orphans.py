@@ -62,7 +62,10 @@ class _Listing:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Orphans:
-    """Methods raise Unavailable. `read_creation_time` returns the time in an ID, if it has one."""
+    """Finds and deletes the blobs that no row refers to, and marks the blob store as this deployment's.
+
+    Methods raise Unavailable. `read_creation_time` returns the time in an ID, if it has one.
+    """
 
     store: SessionStorageStore
     blobs: Blobs
@@ -108,7 +111,10 @@ class Orphans:
         )
 
     def delete(self, survey: Survey, min_age: timedelta, *, retired: Collection[str] = ()) -> list[Orphan]:
-        """Delete those that are still orphaned, and return them. Their pins then no longer keep a base."""
+        """Delete the survey's orphans that a new search still finds, and return them.
+
+        Their pins then no longer keep a shared base. The marks of the `retired` deployments are deleted too.
+        """
         current = self.find(min_age, retired=retired)
         if current.doubtful_sessions and survey.orphans and not survey.doubtful_sessions:
             message = "another database has just written to the blob store, so nothing was deleted"
@@ -150,7 +156,10 @@ class Orphans:
         return any(map(self.blobs.size, filter(is_snapshot_key, keys)))
 
     def _is_foreign(self, *, unknown_sessions: int) -> bool:
-        """Decide for a store without this deployment's mark or sessions."""
+        """Return whether the blob store seems to belong to another database, judging by the runs in it.
+
+        Call this only if the store has neither this deployment's mark nor any of its sessions.
+        """
         run_ids = sorted({name for root in RUN_ROOTS for name in self._list(root, "run_").sizes})
         known = len(run_ids) - len(list(self.store.find_unknown_runs(run_ids)))
         stored = unknown_sessions + len(run_ids)

@@ -38,9 +38,15 @@ _FIELDS_OF_ARGUMENT = {
     "filter": _FIRST_FIELDS,
     "selection": _FIRST_FIELDS | {"parent_run_id", "run_class", "pool", "worker", "actor", "search", "labels"},
 }
-"""The fields that releases before 0.8.0, and 0.8.0, read from these arguments of a job. They ignore any other."""
+"""The filter fields that earlier releases read from each argument of a requeue job. They ignore other fields.
+
+Releases before 0.8.0 know only `filter`, and 0.8.0 also knows `selection`.
+"""
 _NEW_ARGUMENT = "runs"
-"""Takes a selection with any other field. Those releases then fail the job instead of requeueing too much."""
+"""The job argument for a selection with a newer field.
+
+Earlier releases do not know this argument, so they fail the job instead of requeueing too many runs.
+"""
 
 
 def requeue(

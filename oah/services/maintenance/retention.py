@@ -23,7 +23,11 @@ from oah.ports.telemetry import Telemetry
 log = logging.getLogger(__name__)
 
 _NEVER_SKIPPED = (RetentionKind.RECORDINGS, RetentionKind.HOMES)
-"""A scan leaves none of these behind, although their rows stay for weeks. The next scan therefore starts at its end."""
+"""The kinds of data of which a scan deletes every expired item.
+
+Their rows stay for weeks afterwards. The next scan therefore starts where the last one ended, instead of reading those
+rows again.
+"""
 
 
 @dataclass(slots=True)

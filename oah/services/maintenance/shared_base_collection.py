@@ -16,7 +16,10 @@ def list_expired_bases(blobs: Blobs, *, now: float) -> list[str]:
 
 
 def collect_base(blobs: Blobs, base: str, *, dry_run: bool = False) -> bool:
-    """Close a base, and delete it unless a session needs it. Return whether it was deleted. Raises Unavailable."""
+    """Stop new sessions from using a shared base, and delete it unless a session still needs it.
+
+    Returns whether the base was deleted, or would be in a dry run. Raises Unavailable.
+    """
     pins = base + policy.PINS
     if dry_run:
         return not any(_is_needed(blobs, pin) for pin in blobs.keys(pins))

@@ -41,7 +41,9 @@ class StorageUsage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionStorage:
-    """Methods raise Unavailable. Several processes may run them at once, beside saves and forks.
+    """Measures, prunes and verifies the stored files of sessions.
+
+    Methods raise Unavailable. Several processes may run them at once, beside saves and forks.
 
     Attributes:
         history: How long a snapshot is kept after the next one. None keeps all.

@@ -11,7 +11,7 @@ from oah.ports.clock import Clock
 
 @dataclass(frozen=True, slots=True)
 class StoreMarks:
-    """Methods raise Unavailable."""
+    """The blobs that record which deployments use a blob store. Methods raise Unavailable."""
 
     blobs: Blobs
     clock: Clock
@@ -22,7 +22,10 @@ class StoreMarks:
         return {key.removeprefix(MARKS_ROOT): Mark.decode(self.blobs.get(key) or b"") for key in keys}
 
     def write(self, deployment: Deployment, *, has_strangers: bool) -> None:
-        """Record that the deployment uses the store now."""
+        """Record that the deployment uses the store now.
+
+        `has_strangers` means that the store also has sessions of another database.
+        """
         seen_at = self.clock.now().isoformat(timespec="seconds")
         mark = Mark(database=deployment.database, seen_at=seen_at, has_strangers=has_strangers)
         self.blobs.put(MARKS_ROOT + deployment.id, mark.encode())

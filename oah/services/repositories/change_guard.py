@@ -39,7 +39,11 @@ def continue_checkout(mark: ChangeMark | None, checkout: Checkout | None) -> Che
 
 
 class ChangeGuard:
-    """Methods raise AgentError. A run that a person has submitted may propose ended work again, as in any session."""
+    """Checks each step of one attempt against the rules of the change to which its session belongs.
+
+    A run that a person has submitted may propose merged or rejected work again, as in any session. Methods raise
+    AgentError.
+    """
 
     def __init__(
         self,
@@ -79,13 +83,21 @@ class ChangeGuard:
 
     @property
     def overrules(self) -> Overruling:
-        """When the run's title and description replace a person's edits. Only a request for this repository does."""
+        """When this run's title and description replace those that a person has edited on the forge.
+
+        A run that was submitted outside the change always replaces them. The change's own run does so only if its
+        request names this repository, and only with a new text.
+        """
         if not self._is_own_run:
             return "always"
         return "if_new" if self._is_named else "never"
 
     def admit(self, clone: Clone, record: CheckoutRecord) -> None:
-        """Refuse a run that would publish a preview without a person's request, or half of a script's work."""
+        """Raise AgentError if the run must not start because of what it would publish.
+
+        An automatic run must not publish a preview, which is work that no person has asked to publish. No run may
+        publish the files of a script that was cut short.
+        """
         run, approval = self._run, record.state.approval
         if self._script is not None and clone.exists():
             if approval is None:  # A worker of release 0.7.0 may have added work since the last record.
@@ -107,7 +119,11 @@ class ChangeGuard:
             )
 
     def restore_start(self, record: CheckoutRecord) -> tuple[FinishedTurn, str] | None:
-        """Give a script its starting files. Return a finished turn instead if it must not run again."""
+        """Undo an earlier pass of the change's script, if this run replaces it, and return None.
+
+        If the script's result is already published, return a finished turn and an empty reply, so that it does not run
+        again.
+        """
         if self._script is None or self._only_publishes or self._script.prepare(record):
             return None
         return FinishedTurn(run_id=self._run.id, attempt=self._run.attempt, exit_code=0), ""
@@ -136,7 +152,10 @@ class ChangeGuard:
             self._script.advance("checked")
 
     def prepare_turn(self, clone: Clone, record: CheckoutRecord) -> None:
-        """End a run whose pull request has ended. Otherwise merge the base, so that it works on current files."""
+        """Merge the base branch into the clone, so that the turn works on current files.
+
+        Raises AgentError instead if the change's pull request has been merged or closed.
+        """
         if not self._is_own_run:
             return
         if (url := record.state.pull_request_url) is not None and self._state is not None:
@@ -218,7 +237,10 @@ class ChangeGuard:
         )
 
     def _open(self) -> MemberForge:
-        """Read the token for each request, because that of a GitHub App expires."""
+        """Return a client for the repository's forge.
+
+        The token is read for each request, because that of a GitHub App expires.
+        """
         secret = self._repository.token_secret
         if secret is None:
             raise AgentError("a pull request needs a token", code="pull_request_failed")

@@ -53,7 +53,11 @@ class Descriptions:
 
     @property
     def texts(self) -> ChangeTexts:
-        """The texts for this publication. After a merge during the turn, they describe more than is left."""
+        """The agent's commit message, title and description for this publication.
+
+        The title and the description are left out if the base commit has changed since they were written. After such a
+        merge, they describe more than remains to be published.
+        """
         if self._texts.base in (self._record.state.base_commit, PLACEHOLDER_COMMIT):
             return self._texts
         return replace(self._texts, title=None, body=None)
@@ -102,14 +106,20 @@ class Descriptions:
             self._undo_changes(*fields[1:])
 
     def forget(self) -> None:
-        """Ask again next time, because a hook or the server may have refused the commit message."""
+        """Discard the texts, so that the agent is asked again.
+
+        A hook or the server may have refused the commit message.
+        """
         self._texts = ChangeTexts()
         if self._record.state.texts is not None:
             self._record.update(texts=None)
 
     @property
     def _turn_digest(self) -> str:
-        """Identify the described turn, because the note of a run that was never recovered stays in the clone."""
+        """Return the digest of the finished turn that the texts describe.
+
+        It tells this turn's note from one that an earlier run, which was never recovered, has left in the clone.
+        """
         turn = self._record.state.finished_turn
         return "none" if turn is None else turn.digest
 

@@ -51,11 +51,14 @@ class MemberForge:
         return self.forge.find_open(self.repository.web_address, self.token, branch, containing=containing)
 
     def record_state(self, url: str, state: str) -> None:
-        """Record a pull request's state for the table."""
+        """Record a pull request's state, which `oah change show` displays."""
         self.tasks.record_state((self.key.workspace_id, self.key.repository, url), state)
 
     def withdraw(self, url: str) -> None:
-        """Close an open pull request. The record comes first, so that the result never looks like a rejection."""
+        """Close the change's own open pull request.
+
+        The withdrawal is recorded first, so that the closed pull request never looks like a person's rejection.
+        """
         self.changes.mark_withdrawn(self.key)
         self.forge.close(self.repository.web_address, self.token, url)
         self.record_state(url, "closed")

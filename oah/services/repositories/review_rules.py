@@ -35,9 +35,9 @@ def read_review_rules(environment: SessionEnvironment, tools: AttemptTools) -> s
 
 
 def list_changes_to_review(clone: Clone, remote: Remote, last_reviewed: str | None) -> list[str]:
-    """Mark the part that an earlier review has covered, and return the pull request's files.
+    """Return the files that the pull request changes, and mark the commit `last_reviewed` in the clone.
 
-    Neither is essential. Without the mark, the prompt tells the agent to review everything.
+    A failure of either step is ignored. Without the mark, the prompt tells the agent to review everything.
     """
     with contextlib.suppress(AgentError):
         if last_reviewed is not None and remote.copy_commit(last_reviewed):

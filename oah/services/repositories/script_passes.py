@@ -19,7 +19,7 @@ _START_OVER = "close this repository with `oah change close --repo`, and start i
 
 
 class ScriptPasses:
-    """The script of one attempt. Methods raise AgentError."""
+    """Tracks the executions of a change's script in one clone. Each execution is a *pass*. Methods raise AgentError."""
 
     def __init__(self, run: Run, clone: Clone, *, agent: str) -> None:
         self._run = run
@@ -27,7 +27,10 @@ class ScriptPasses:
         self._agent = agent
 
     def prepare(self, record: CheckoutRecord) -> bool:
-        """Undo a pass that this one replaces. Return False if this run's result is already published."""
+        """Undo the last pass if this run replaces it, and return whether the script has to run.
+
+        It does not run again if its result is already published.
+        """
         last = self._read()
         plan = plan_attempt(last, self._describe(record))
         if plan == "skip":

@@ -122,7 +122,10 @@ class SessionFiles:
         return None
 
     def _iter_candidates(self, session: Session) -> Iterator[list[WorkerReport]]:
-        """Yield current reports, the best first. The last attempt's worker may be too new for a shared reading."""
+        """Yield lists of the workers that may be able to read the session's directory, the likeliest first.
+
+        The last attempt's worker is looked up separately, because it may be too new for the cached list of workers.
+        """
         home = session.home
 
         def sees_directory(worker: WorkerReport) -> bool:

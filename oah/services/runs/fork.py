@@ -51,7 +51,11 @@ class ForkSession:
         return derive_session(source, SessionId(self.ids.new("ses")), by=by)
 
     def create(self, fork: Session, source: Session, snapshot: str, store: Callable[[Session], Session]) -> Session:
-        """Give a fork a copy of a snapshot of `source`, and store it. `store` may return an earlier session instead."""
+        """Copy a snapshot of `source` to the new session `fork`, and save that session by calling `store`.
+
+        For a repeated request, `store` returns the earlier session. The copy is then deleted, and that session is
+        returned.
+        """
         try:
             stored = store(self._copy_files(source, fork, snapshot))
         except OahError as error:
@@ -63,7 +67,7 @@ class ForkSession:
         return stored
 
     def choose_earlier_snapshot(self, source: Session, run_id: RunId | None) -> str:
-        """Return the snapshot after a run, or without a run the state before the session's first one."""
+        """Return the key of the snapshot that a run has left. If `run_id` is None, return the empty snapshot."""
         return EMPTY_SNAPSHOT if run_id is None else self._choose_snapshot(source, run_id)
 
     def copy_uploads(self, source: Session, fork: Session) -> None:

@@ -43,7 +43,10 @@ class KeyedSessions:
     update_idle: Callable[[Session, Mapping[str, Any]], Session]
 
     def open(self, idempotency_key: str | None, request: Mapping[str, Any]) -> tuple[Session, KeyOutcome]:
-        """Return the key's open session, a new one, or the result of an earlier request with the idempotency key."""
+        """Return the key's open session, creating it if necessary, and how it was obtained.
+
+        A repeated request with the same `idempotency_key` gets the session of the first request.
+        """
         once = None
         if idempotency_key:
             admission.validate_idempotency_key(idempotency_key)

@@ -22,14 +22,17 @@ from oah.services.runs.fork import ForkSession
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestartRun:
-    """Creates the fork. The caller submits the run, so that the usual limits apply."""
+    """Prepares the repetition of a run in a fork. The caller submits the new run, so that the usual limits apply."""
 
     runs: RunStore
     fork: ForkSession
     ids: Ids
 
     def __call__(self, run: Run, session: Session, *, by: str) -> tuple[NewRun, str]:
-        """Return the run to submit, and a description of its files. Raises Conflict."""
+        """Create a fork with the files from which a run first started.
+
+        Returns the new run to submit there, and a description of those files. Raises Conflict.
+        """
         attempts = self.runs.list_attempts(run.id)
         if not (run.status.terminal and attempts):
             raise Conflict(f"run {run.id} has not started and finished", code="run_requeue_invalid_status")

@@ -22,7 +22,10 @@ from oah.services.runs.sessions import hash_request
 
 @dataclass(frozen=True, slots=True)
 class RewindSession:
-    """The fork has the session's current settings, and the conversation and files of the chosen run."""
+    """Moves a session's key to a fork of an earlier state, and closes the session.
+
+    The fork has the session's current settings, and the conversation and files of the chosen run.
+    """
 
     fork: ForkSession
 
@@ -49,13 +52,19 @@ class RewindSession:
         return stored, stored.id != new.id
 
     def _find_last_completed(self, session: Session) -> RunId | None:
-        """A session that has completed no run since its own rewind returns to the same point."""
+        """Return the session's latest completed run.
+
+        If the session came from a rewind and has completed no run since, return the run to which it was rewound.
+        """
         completed = RunFilter(session_id=session.id, status=(RunStatus.COMPLETED,), limit=1)
         earlier = cast(RunId | None, session.options.get(REWOUND_TO))
         return next((run.id for run in self.fork.runs.list_runs(completed).items), earlier)
 
     def _find_origin(self, session: Session, run_id: RunId) -> Session:
-        """Return the session of a run. Before an earlier rewind, the key named another session."""
+        """Return the session in which a run executed, or raise NotFound if it belongs to another conversation.
+
+        That may be another session than `session`, because each rewind moves the key to a new one.
+        """
         run = self.fork.runs.get_run(run_id, session.workspace_id)
         origin = self.fork.sessions.get_session(run.session_id, session.workspace_id)
         if (origin.key, origin.lane.profile, origin.cwd) != (session.key, session.lane.profile, None):

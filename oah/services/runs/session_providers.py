@@ -14,7 +14,7 @@ from oah.ports.store.access.secrets import SecretStore
 
 
 class SessionProviders:
-    """Serves one request. It reads each workspace's bound secrets at most once."""
+    """Finds the model providers of sessions for one request. It reads each workspace's bound secrets at most once."""
 
     def __init__(self, rules: Mapping[str, ProviderRules], secrets: SecretStore) -> None:
         self._rules = rules

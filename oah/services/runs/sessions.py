@@ -256,7 +256,10 @@ def close(
 
 
 def close_children(store: Store, broker: Broker, epoch: EpochId | None, *, lead: SessionId | None = None) -> None:
-    """Close the children of one closed lead, or some of any closed lead. Raises `Unavailable`."""
+    """Close the child sessions of the closed session `lead`, and cancel their runs.
+
+    Without `lead`, this handles a batch of the children of all closed leads. Raises `Unavailable`.
+    """
     for child in store.delegation.list_children_to_close(lead):
         close(store, broker, epoch, child, None, cancelling=True, by="system")
         store.delegation.set_closes_with_lead(child, closes=False)

@@ -14,14 +14,17 @@ _BATCH_SIZE = 200
 
 @dataclass(frozen=True, slots=True)
 class WakeRuns:
-    """Handles one batch per call. With `everyone`, unanswered runs wake too and ask again."""
+    """Queues or ends one batch of sleeping runs per call. With `everyone`, unanswered runs wake too and ask again."""
 
     store: Store
     broker: Broker
     everyone: bool = False
 
     def __call__(self, epoch: EpochId) -> int:
-        """Return the number of runs. Raises `Unavailable` or `EpochMismatch`; reconciliation then repairs Redis."""
+        """Wake or end the sleeping runs that are due, and return their number.
+
+        Raises `Unavailable` or `EpochMismatch`. Reconciliation then repairs Redis.
+        """
         woken = self.store.questions.wake_runs(limit=_BATCH_SIZE, everyone=self.everyone)
         if woken:
             self.broker.publish_event_hints(woken)

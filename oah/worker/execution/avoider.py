@@ -35,19 +35,25 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Entry:
-    """A streak and its effect. `until` is the monotonic time at which the worker tries the work again."""
+    """A streak of failures, and which of that work the worker leaves to its peers.
+
+    `until` is the monotonic time at which the worker tries the work again.
+    """
 
     streak: Streak
     until: float
     interval: timedelta | None = None
-    """None until the worker has avoided the work."""
+    """The wait before the worker tries the work again, or None if it has not avoided the work yet."""
     withdrawal: Withdrawal = Withdrawal.NONE
     workspace: str = ""
     is_confirmed: bool = False
 
 
 class Avoider:
-    """Thread-safe. Slots report their attempts, and a loop reviews the streaks. Methods may raise `Unavailable`."""
+    """Tracks this worker's streaks of failures, and decides which work it leaves to its peers.
+
+    Slot threads report their attempts, and a loop reviews the streaks. Thread-safe. Methods may raise `Unavailable`.
+    """
 
     def __init__(
         self,
@@ -99,7 +105,10 @@ class Avoider:
             return is_moved
 
     def add_success(self, started: StartedRun) -> None:
-        """End a streak, unless the attempt is older. It may then have passed the fault before that began."""
+        """End the streak of failures in a successful run's workspace and lane.
+
+        An attempt that started before the streak does not count, because it may have passed before the fault began.
+        """
         key = (started.session.workspace_id, started.session.lane)
         if key not in self._entries:
             return
@@ -146,7 +155,10 @@ class Avoider:
         return _Entry(streak=streak, until=now)
 
     def _compare(self, entry: _Entry, *, has_failed: bool, has_limit: bool) -> _Entry:
-        """Decide how much of the work the peers take. `has_limit` describes the run that has just failed."""
+        """Compare a streak with the peers' results, and decide which of its sessions they take over.
+
+        `has_failed` means that a run has just failed, and `has_limit` that this run has a deadline or a parent.
+        """
         streak = entry.streak
         seen = self._store.compare_workers(streak)
         if has_failed or seen.is_shared_fault:

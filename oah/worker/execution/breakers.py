@@ -32,7 +32,7 @@ class Reach(Enum):
     NO_RESPONSE = auto()
     """The agent got the run's input, but called no tool and reported no output tokens."""
     UNKNOWN = auto()
-    """It may have done anything, as a script can."""
+    """The agent may have done anything, as a script can."""
     MODEL = auto()
     """The model has responded."""
 
@@ -51,14 +51,20 @@ def extend_reach(earlier: Reach, turn: Turn, result: TurnResult, *, has_model: b
 
 @dataclass(frozen=True, slots=True)
 class Breakers:
-    """Called from a slot's thread before the slot is freed, so that the next start sees the result."""
+    """Reports the outcomes of a worker's attempts to the circuit breakers.
+
+    A slot's thread calls it before the slot is freed, so that the next start sees the result.
+    """
 
     context: WorkerContext
     programs: ProgramBreaker
     avoider: Avoider
 
     def report(self, started: StartedRun, outcome: Outcome, reach: Reach) -> bool:
-        """Return whether the run goes back to the queue. If a store is unavailable, the outcome stands."""
+        """Count an attempt's outcome, and return whether its run goes back to the queue instead of failing.
+
+        Returns False if a store is unavailable, so the outcome stands.
+        """
         if not self.context.rules.breaker_delay:
             return False
         error = outcome.error if outcome.status is RunStatus.FAILED else None
@@ -81,7 +87,10 @@ class Breakers:
                 log.warning("run %s: cannot end its preference for this host: %s", started.run.id, problem)
 
     def _blame_worker(self, started: StartedRun, error: RunError, reach: Reach) -> bool | None:
-        """Return None unless this worker leaves the work to its peers. Otherwise return whether the run moves."""
+        """Check whether a failure may be this worker's fault, so that its peers should take over such work.
+
+        Returns None if they do not take it over. Otherwise returns whether this run moves to a peer.
+        """
         if get_fault(error.code).needs:
             withdrawal = self.programs.examine(started.session.lane.profile, error)
             if withdrawal is not Withdrawal.NONE:

@@ -40,7 +40,10 @@ class Continuations:
         warn: Callable[[str], None],
         runs: RunStore,
     ) -> Prompt | Continue:
-        """Return a notice if the open turn is this run's and the files match it, or else the run's prompt."""
+        """Return the input for an attempt: a notice to continue an interrupted turn, or else the run's prompt.
+
+        The turn continues only if it belongs to this run, and the session's files still match the conversation.
+        """
         run = assignment.started.run
         home = files.home
         restored = files.restored_position

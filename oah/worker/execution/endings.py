@@ -115,7 +115,10 @@ class Endings:
         return self.preflight is not None and WorkerCheck.BLOBS in self.preflight.failures
 
     def apply_stop(self, assignment: Assignment, ending: Ending, kind: str) -> Ending:
-        """Replace a turn's result if a stop request or a fault of the worker has caused it."""
+        """Return the attempt's real ending if a stop request or a fault of the worker has ended its turn.
+
+        For example, a turn that failed during a drain gets the drain's action. Any other ending is returned unchanged.
+        """
         if not isinstance(ending, TurnResult):
             return ending
         stop = assignment.stop_request
@@ -187,7 +190,10 @@ class Endings:
         return self.preflight is not None and bool(self.preflight.check())
 
     def _lacks_key(self, assignment: Assignment) -> bool:
-        """Return whether another worker has a key that this one lacks. That check also stops claiming."""
+        """Return whether another worker has the encryption key for a secret that this worker cannot decrypt.
+
+        If so, this worker also stops claiming runs.
+        """
         if self.preflight is None or self.preflight.keys is None:
             return False
         self.preflight.keys.note_unreadable(assignment.started.session)

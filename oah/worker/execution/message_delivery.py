@@ -61,7 +61,10 @@ class NextAction(Enum):
 
 @dataclass(frozen=True, slots=True)
 class MessageDeliverer:
-    """The means to deliver a worker's messages. `on_events` is called after events are committed."""
+    """The dependencies that a worker's attempts share to deliver messages to their agents.
+
+    `on_events` is called after events are committed.
+    """
 
     store: AgentMessageStore
     telemetry: Telemetry

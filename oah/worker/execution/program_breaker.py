@@ -22,7 +22,10 @@ _CHECK_SECONDS = FIRST_INTERVAL.total_seconds()
 
 
 class ProgramBreaker:
-    """Thread-safe. A slot waits for the check of its failure, so that it cannot fail further runs meanwhile."""
+    """Checks whether a failed start is this worker's fault, and withdraws the profile if it is.
+
+    Thread-safe. A slot waits for the check of its own failure, so that it cannot fail further runs meanwhile.
+    """
 
     def __init__(self, context: WorkerContext, *, on_change: Callable[[], None]) -> None:
         self._context = context

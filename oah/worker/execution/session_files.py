@@ -134,7 +134,10 @@ class AttemptFiles:
         return self.session.cwd is None and not (self.home.state.pinned_location or self.are_disposable)
 
     def record_arrival(self) -> None:
-        """Let a single-use worker find the files of the coming turn after a restart. Raises AgentError."""
+        """Record on a single-use worker's disk that the session's files have moved to it.
+
+        The worker then finds the files of the coming turn after a restart. Raises AgentError.
+        """
         previous, here = self.session.home, self.home.state
         if self._sole_session is None or (previous is not None and previous.place == here.place):
             return
@@ -153,7 +156,10 @@ class AttemptFiles:
             self.home = replace(self.home, restored=False)
 
     def finish_setup(self, failure: str | None, waiting_store: ConversationStore) -> None:
-        """End the setup that replaces a damaged base. Raises the errors of `SessionHomes.restore`."""
+        """Complete a restore for which the repository's setup had to run again, because its shared base was damaged.
+
+        `failure` says why that setup failed, if it did. Raises the errors of `SessionHomes.restore`.
+        """
         try:
             home = self._homes.finish_setup(self.home, self.session, self._rules, failure=failure)
         except AgentError as error:

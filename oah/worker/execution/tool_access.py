@@ -1,4 +1,4 @@
-"""Lead an agent's calls of the delegation tools through the worker's proxy to the API.
+"""Route an agent's calls of the delegation tools through the worker's proxy to the API.
 
 A warm agent outlives its run key, so it gets a placeholder for the current one. The proxy also repeats each call until
 it has a result. Neither a long wait nor a restart of the API therefore costs a model request.

@@ -22,10 +22,13 @@ STATE_EVENTS_ENV = {"CLAUDE_CODE_EMIT_SESSION_STATE_EVENTS": "1"}
 _NO_STATE_WARNING = "the program does not report when it is idle, so the run may have ended before its subagents"
 _NO_CONVERSATION = "No conversation found"
 _LITERAL_TEXT_VERSION = "2.1.248"
-"""Earlier versions ignore `client_composed`."""
+"""The first version that can be told not to expand paths in a prompt. Earlier ones ignore `client_composed`."""
 _UNAUTHORIZED = 401
 _KEY_RETRIES = 5
-"""The program would retry a rejected key for minutes. These retries take about 20 seconds, enough to renew a login."""
+"""How often the program may retry a rejected key before OAH ends the turn.
+
+By itself, it would retry for minutes. These retries take about 20 seconds, which is enough to renew a login.
+"""
 
 
 class ClaudeClient(DirectClient):
@@ -274,7 +277,10 @@ class ClaudeClient(DirectClient):
         self._respond_if_idle()
 
     def _respond_if_idle(self) -> None:
-        """Respond with the latest result. That of a turn which a background command starts replaces the earlier one."""
+        """Complete the prompt with the latest result, if the program is idle and no input is queued.
+
+        If a background command has started a further turn, that turn's result has replaced the earlier one.
+        """
         if not self._is_working and self._result is not None and not self._queued_inputs:
             self._turn.response = self._rejection or self._result
 

@@ -16,7 +16,11 @@ _MAX_SKILL_DIRECTORIES = 10_000
 
 
 def ignore_checkout(launch: Launch, profile: Profile, files: SessionFiles) -> None:
-    """Add what the session's source of configuration needs. Raises AgentError `option_unsupported`."""
+    """Add the options to `launch` that make the program ignore its checkout's configuration.
+
+    Does nothing if the session may load that configuration. Raises AgentError `option_unsupported` if the checkout has
+    settings that the program cannot ignore.
+    """
     spec = files.spec
     layout, options = profile.user_settings, profile.options
     if not spec.config_source.ignores_checkout:

@@ -113,11 +113,14 @@ class CodingAgent(PtyAgent):
         return replace(request, input="\n\n".join([protect(request.input), *parts]))
 
     def protect_text(self, text: str) -> str:
-        """Return a text in which no path makes the program read a file, or else warn in the run."""
+        """Escape the paths in a text that would make the program read a file without a tool call.
+
+        The run gets a warning if the text changes, or if the program may still read a file.
+        """
         return self._prompt_paths.protect(text)
 
     def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
-        """Send text to the running turn. Its paths stay text."""
+        """Send text to the running turn. The program does not expand the paths in it into files."""
         return super().steer(self.protect_text(text), timeout, is_answer=is_answer)
 
     def begin_logged_turn(self, request: TurnRequest, prompt: str) -> SignalReader | None:
@@ -157,7 +160,10 @@ class CodingAgent(PtyAgent):
         return self.price_usage(log.usage, log)
 
     def conclude_turn(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:
-        """Complete a turn's result, after which `signals` no longer describes that turn."""
+        """Add warnings and the usage of stray turns to a turn's result, and decide whether the agent stays warm.
+
+        Afterwards, `signals` watches for stray turns, and no longer describes this turn.
+        """
         result = self._stop_leftovers(result, signals)
         result = self._instructions.end_turn(result, has_compacted=signals is not None and signals.log.has_compacted)
         result = self.stray_turns.report(result)
@@ -165,7 +171,10 @@ class CodingAgent(PtyAgent):
         return result
 
     def _stop_leftovers(self, result: TurnResult, signals: SignalReader | None) -> TurnResult:
-        """Give up the process if the turn's commands or subagents may still be running. Closing it stops them."""
+        """Clear the result's `keep_warm` if the turn's commands or subagents may still be running.
+
+        Closing the agent's process then stops them. A completed turn fails if a subagent was still working.
+        """
         if signals is None:
             return result
         if result.status is TurnStatus.CANCELLED and signals.log.used_tools and self.resume_info.resumable:

@@ -28,15 +28,15 @@ _log = logging.getLogger(__name__)
 
 
 class InstructionUpdates:
-    """Follows the turns of one process."""
+    """Tracks which instructions the conversation of one agent process has, and adds changed ones to a prompt."""
 
     def __init__(self, spec: AgentSpec) -> None:
         self._spec = spec
         self._file = open_home(spec).file(_FILE)
         self._known: KnownInstructions | None = None
-        """None until the first turn."""
+        """The instructions that the conversation has, or None until the first turn."""
         self._sent: KnownInstructions | None = None
-        """The state that the current turn brings about, if it completes."""
+        """The instructions that the conversation will have if the current turn completes."""
         self._warnings: tuple[str, ...] = ()
 
     def begin_turn(self, request: TurnRequest, *, is_resumed: bool) -> TurnRequest:
@@ -56,7 +56,11 @@ class InstructionUpdates:
         return replace(request, input=f"{format_update(text)}\n\n{request.input}")
 
     def end_turn(self, result: TurnResult, *, has_compacted: bool) -> TurnResult:
-        """Record what the conversation has kept. A program may drop a turn that did not complete."""
+        """Record which instructions the conversation has after a turn, and add any warnings to the result.
+
+        New instructions count only if the turn completed, because a program may drop an unfinished turn. A compaction
+        may lose all updates.
+        """
         if self._sent is not None and result.status is TurnStatus.COMPLETED:
             self._save(self._sent)
         if self._known is not None and has_compacted:

@@ -98,7 +98,10 @@ class Conversation:
         return self._checkpoint is not None and self._checkpoint.covers(request)
 
     def mark_repeat(self, request: TurnRequest) -> TurnRequest:
-        """See `Checkpoint.mark_repeat`. A program without signals may not be a model, so its input is never changed."""
+        """Add a note to the prompt if the conversation still has an earlier attempt of the same run.
+
+        A program whose profile has no `[signals]` table may not be a model, so its input is never changed.
+        """
         return self._checkpoint.mark_repeat(request) if self._checkpoint and self._has_signals else request
 
     def confirm_ref(self, ref: str | None) -> None:

@@ -64,7 +64,10 @@ def _list_files(profile: Profile, files: SessionFiles) -> Iterator[ConfinedFile]
 
 
 def _read_variables(file: ConfinedFile) -> Json | None:
-    """Return the `env` table of a settings file in a place, or None if the file cannot be read."""
+    """Return the `env` table of a JSON settings file.
+
+    The table is empty if the file is missing or invalid. Returns None if the file cannot be read.
+    """
     try:
         content = file.directory.call(file_server.read_through_links, file.name, _MAX_SETTINGS_BYTES)
         return get_object(json.loads(content), "env")

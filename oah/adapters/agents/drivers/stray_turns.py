@@ -62,7 +62,10 @@ class StrayTurns:
         self._add(UNKNOWN_USAGE)
 
     def settle(self) -> None:
-        """Add the recorded turns' tokens, which a program logs late. Call this before the next turn or the exit."""
+        """Add the usage of the stray turns to their record.
+
+        A program logs tokens late, so call this just before the next turn or the program's exit.
+        """
         signals, self._signals = self._signals, None
         if self._has_unmeasured_turns and signals is not None:
             signals.read(force=True)
@@ -70,7 +73,7 @@ class StrayTurns:
         self._has_unmeasured_turns = False
 
     def report(self, result: TurnResult) -> TurnResult:
-        """Move the record, if there is one, into a turn's result."""
+        """Add the usage of recorded stray turns and a warning to a turn's result, and delete the record."""
         usage = self._read()
         if usage is None:
             return result

@@ -59,11 +59,14 @@ class Checkpoint:
         self._kept_run = None
 
     def continue_turn(self) -> None:
-        """Keep the saved turn's mark, so that a rollback removes all of it. Later prompts are not repeats."""
+        """Continue the saved turn instead of starting a new one.
+
+        The saved transcript size stays, so a rollback removes the whole turn. Later prompts get no note about a repeat.
+        """
         self._kept_run = None
 
     def covers(self, request: TurnRequest) -> bool:
-        """Return whether the request follows up on the saved turn, whose mark must then stay."""
+        """Return whether the request is a follow-up to the saved turn. If so, the checkpoint must not be replaced."""
         return request.follows_up and self._saved.get("run") == request.run_id
 
     def mark_repeat(self, request: TurnRequest) -> TurnRequest:

@@ -75,7 +75,10 @@ class SignalReader:
 
     @property
     def holds_turn(self) -> bool:
-        """Whether the turn must wait for that work. Background commands may never end, so their time is limited."""
+        """Whether the turn must stay open because a subagent or a background command is still working.
+
+        A background command may never end, so the wait for it is limited.
+        """
         if self.log.error is not None or not self.has_unfinished_work:
             return False
         return self.log.awaits_subagent or time.monotonic() - self._waits_since < (self._background_wait or 0)

@@ -308,7 +308,7 @@ class ProtocolAgent(CodingAgent):
         return self._drive(self._turn, monitor, control)
 
     def protect_text(self, text: str) -> str:
-        """Leave the text unchanged if the program has its own switch."""
+        """Escape the paths in a text, unless the program can be told not to expand them."""
         return text if self._client.takes_literal_text else super().protect_text(text)
 
     def _begin_checkpoint(self, request: TurnRequest) -> TurnRequest:

@@ -74,7 +74,10 @@ class SessionMode:
             self._warn(f"the agent's change to the mode {mode} will not outlast its process: {error}")
 
     def _read(self) -> Planning | None:
-        """Return the stored period. One from another level is removed, so that it cannot return with that level."""
+        """Return the stored record of when planning began and ended, if it is valid.
+
+        A record from another permission level is deleted, so that it cannot apply again when that level returns.
+        """
         with suppress(OSError, ValueError, RecursionError):
             with self._file.open() as file:
                 stored = json.loads(file.read(_MAX_BYTES))

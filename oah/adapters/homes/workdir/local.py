@@ -57,7 +57,10 @@ class HostDirectories:
         return LocalDirectory(root, self.user, self.limit, (), (resolve_path(root),))
 
     def _grant(self, session: Session) -> tuple[Path, ...]:
-        """Return what the session's agent gets for its `cwd`. A forbidden directory stays hidden."""
+        """Return the directory that the sandbox opens to the session's agent for its `cwd`.
+
+        The result is empty without a sandbox or a `cwd`, and for a forbidden directory, which stays hidden.
+        """
         with suppress(AgentError):
             if (sandbox := self.user.sandbox) is not None and session.cwd is not None:
                 return (sandbox.authorize_session(session.cwd, session.workspace_id, session.id, session.options),)

@@ -25,7 +25,7 @@ _LATEST_RUNS = 200
 
 
 def read_comparison(connection: Connection, streak: Streak) -> Comparison:
-    """Read the facts on which a streak is judged."""
+    """Read the peers' results and the waiting runs, which show whether a streak of failures is its worker's fault."""
     of_streak = (runs.c.workspace_id == streak.workspace_id, _is_in_lane(streak))
     waiting = select(runs.c.attempt).where(text(ELIGIBLE), *of_streak)
     attempts = connection.scalars(waiting.limit(2)).all()
@@ -54,7 +54,10 @@ def _is_in_lane(streak: Streak) -> ColumnElement[bool]:
 def _read_peer_results(
     connection: Connection, streak: Streak, of_streak: tuple[ColumnElement[bool], ...]
 ) -> dict[WorkerId, PeerResults]:
-    """Count a success only if its attempt began during the streak. An older one may precede a general fault."""
+    """Count each other worker's successes, and its failures with the streak's error code.
+
+    A success counts only if its attempt began during the streak. An older one may precede a general fault.
+    """
     has_completed = (runs.c.status == RunStatus.COMPLETED) & (runs.c.started_at >= streak.since)
     recent = select(LAST_WORKER.label("worker"), runs.c.status).where(
         text(ENDED), runs.c.ended_at >= streak.since, *of_streak, has_completed | (runs.c.error_code == streak.code)

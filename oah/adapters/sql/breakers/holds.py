@@ -35,7 +35,10 @@ _SAMPLED_SESSIONS = 1_000
 
 @dataclass(frozen=True, slots=True)
 class SessionWait:
-    """A session's unfinished runs, and the start of its holds after `policy.discount_unheld_time`."""
+    """A session's unfinished runs, and the time from which its delay by breakers is counted.
+
+    `first_held_at` is the result of `policy.discount_unheld_time`.
+    """
 
     session_id: SessionId
     runs: Sequence[policy.PendingRun]
@@ -43,7 +46,10 @@ class SessionWait:
 
 
 def read_wait(connection: Connection, session_id: SessionId, timestamp: datetime) -> SessionWait:
-    """Read a session's wait. If it has not been held, the wait would begin at `timestamp`."""
+    """Read a session's unfinished runs, and since when breakers have held it.
+
+    For a session that has never been held, that time is `timestamp`.
+    """
     names = ("created_at", "queued_at", "due_at", "deferred", "attempt", "failed_attempts", "start_by", "deadline_at")
     of_session = select(*pick_columns(runs, (*names, "parent_run_id"))).where(runs.c.session_id == session_id)
     rows = connection.execute(union_all(of_session.where(text(QUEUED)), of_session.where(text(ACTIVE)))).all()

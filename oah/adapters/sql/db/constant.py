@@ -72,7 +72,7 @@ class Statement:
         return _compile(self, dialect, tuple(values), expressions)
 
     def combine(self, dialect: Dialect, batch: Sequence[Values]) -> Sequence[Values]:
-        """Return the values of each execution that a batch needs."""
+        """Return the parameters of each execution for a batch of rows. By default, each row is one execution."""
         return batch
 
 

@@ -168,7 +168,11 @@ class ClaimRow(NamedTuple):
     token: str
     suspect_place: bool
     held: bool | None
-    """None if not checked yet. Any hold, any pause, or a home that is not at `place` then stops the whole batch."""
+    """Whether the caller has found the session blocked, or None if it has not checked.
+
+    With None, the statement checks by itself. It starts no run of the batch if it finds a hold, a pause, or a home that
+    is not at `place`.
+    """
     place: str | None = None
 
 
@@ -300,7 +304,11 @@ class Statements(Protocol):
     def lock_for_start(
         self, worker: str, epoch: str, claims: Sequence[ClaimRow]
     ) -> tuple[dict[str, Sequence[Any]], list[StartRow]]:
-        """Lock sessions as `lock` does. Also return the runs that were started without a check by the caller."""
+        """Lock the claimed sessions and return their rows, as `lock` does.
+
+        To save a round trip, the dialect may also start their runs if no session can be blocked. The second result
+        lists those starts. The caller checks the other sessions, and calls `start` for them.
+        """
         ...
 
     def read_open_breakers(self) -> set[str]:

@@ -33,7 +33,11 @@ from oah.ports.telemetry import Telemetry
 
 
 def _assign_event(new: Mapping[str, ColumnElement[Any]]) -> dict[str, ColumnElement[Any]]:
-    """The session's counter already includes the event, and the `later` ones of its batch."""
+    """Return the column values for one new event of a batch.
+
+    The session's counter already includes the whole batch. The event's number is therefore the counter minus `later`,
+    the number of that session's events that follow it in the batch.
+    """
     last_number = select(sessions.c.event_seq).where(sessions.c.id == new["session"]).scalar_subquery()
     return {
         "session_id": new["session"],

@@ -9,7 +9,7 @@ from oah.ports.telemetry import Telemetry
 
 
 class RecordedUsage(NamedTuple):
-    """An addition to the totals. `workspace` is a name."""
+    """Tokens and cost that a transaction has added to the stored totals. `workspace` is a name, not an ID."""
 
     workspace: str
     agent: str
@@ -18,7 +18,7 @@ class RecordedUsage(NamedTuple):
 
 
 def count_usage(telemetry: Telemetry, recorded: RecordedUsage) -> None:
-    """Add the known values to the counters."""
+    """Add the recorded tokens to the metrics' counters, and also the cost if it is known."""
     workspace, agent, model, usage = recorded
     tokens = {"input": usage.input_tokens, "output": usage.output_tokens, "cached": usage.cached_tokens}
     for kind, count in tokens.items():

@@ -130,20 +130,17 @@ TABLES: Mapping[RetentionKind, PruneRule] = {
 
 
 class RetentionRepository(Repository):
-    """Repository for retention pruning."""
+    """Repository for retention pruning. Implements `RetentionStore`, which documents the methods."""
 
     @property
     def sessions(self) -> SessionStorageRepository:
-        """The queries for sessions that take up storage."""
         return SessionStorageRepository(self._database, self._telemetry)
 
     def shares_bases(self) -> bool:
-        """Return whether new sessions share their repository's content."""
         with self._database.read() as connection:
             return bool(connection.scalar(select(exists().where(storage_formats.c.name == SHARED_BASES))))
 
     def set_sharing(self, *, enabled: bool) -> None:
-        """Choose whether new sessions share that content."""
         with self._database.write() as connection:
             connection.execute(delete(storage_formats).where(storage_formats.c.name == SHARED_BASES))
             if enabled:
@@ -159,7 +156,6 @@ class RetentionRepository(Repository):
         keep: Collection[str] = (),
         dry_run: bool = False,
     ) -> PruneResult:
-        """Prune one window of rows in one transaction."""
         if kind in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES):
             raise Broken(f"{kind} have blobs and cannot be pruned as plain rows")
         if kind is RetentionKind.BUS_MESSAGES:
@@ -175,7 +171,6 @@ class RetentionRepository(Repository):
     def find_expired_recordings(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int
     ) -> ExpiredRecordingBatch:
-        """Return the recordings of one window of runs that ended more than `age` ago."""
         named = select(run_attempts.c.run_id, run_attempts.c.attempt, run_attempts.c.recording_blob)
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
@@ -206,7 +201,6 @@ class RetentionRepository(Repository):
     def find_expired_archives(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int
     ) -> ExpiredArchiveBatch:
-        """Return the sessions with a home archive in one window of sessions closed more than `age` ago."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             window = _read_window(
@@ -231,11 +225,7 @@ class RetentionRepository(Repository):
                 connection.execute(update(sessions).where(sessions.c.id == row.id).values(home=home))
 
     def find_removable_sessions(self, sessions_: Sequence[SessionId], age: timedelta) -> RemovableSessions:
-        """Find which of the sessions closed more than `age` ago, which were deleted, and which are unknown.
-
-        An automatic review's session counts as soon as it is closed.
-        Sessions with an owner or an unkillable hold are excluded.
-        """
+        # An automatic review's session counts as soon as it is closed. A session with an owner is excluded.
         if not sessions_:
             return RemovableSessions()
         with self._database.read() as connection:
@@ -259,7 +249,6 @@ class RetentionRepository(Repository):
     def find_prunable_runs(
         self, age: timedelta, *, after: RetentionCursor | None, limit: int, with_events: bool = False
     ) -> PrunableRunBatch:
-        """Return the unreferenced runs in one window of old runs, with their blob keys."""
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             window = _read_ended_runs(connection, _read_cutoff(connection, age), after, limit=limit)
@@ -278,10 +267,7 @@ class RetentionRepository(Repository):
         return PrunableRunBatch(tuple(RunId(row.id) for row in deletable), tuple(blobs), _next_cursor(window, limit))
 
     def prune_runs(self, runs_: Sequence[RunId], age: timedelta) -> int:
-        """Delete old runs under their sessions' locks and return the count.
-
-        Locked sessions are skipped until the next pass.
-        """
+        # Locked sessions are skipped until the next pass.
         if not runs_:
             return 0
         with self._database.write() as connection:

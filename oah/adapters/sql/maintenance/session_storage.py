@@ -175,7 +175,7 @@ def record_activity(connection: Connection, session_ids: Collection[str]) -> Non
 
 
 def _names_files(home: object) -> bool:
-    """Return whether a stored home may refer to blobs. Retention deletes those."""
+    """Return whether the stored record of a session's home may refer to blobs, which retention must delete."""
     return bool(home.get("archive") or home.get("generation")) if isinstance(home, dict) else home is not None
 
 

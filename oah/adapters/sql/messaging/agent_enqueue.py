@@ -298,7 +298,11 @@ def release_ended_claims(transaction: Transaction, session_id: SessionId, *, eve
 
 
 def _has_joined_turn(transaction: Transaction, row: Any) -> bool:
-    """Return whether a message was delivered during a turn, and the end of that attempt has not endangered it."""
+    """Return whether a message that was delivered during a turn counts as received, now that its attempt has ended.
+
+    A steered message does unless the worker was lost. A wait's result does if the attempt ended its run. If that result
+    is a notice, the run must have completed or been cancelled.
+    """
     c = run_attempts.c
     outcome = select(c.outcome).where(c.run_id == row.run_id, c.attempt == row.attempt)
     if row.delivery_id.startswith(WAIT_DELIVERY):  # The agent may have been stopped before it got the wait's result.

@@ -52,7 +52,10 @@ from oah.ports.store.messaging.agent_messages import AgentMessageSweepResult, Ov
 from oah.ports.store.protocol import AcceptedRun
 
 WITH_MAIL = text(f"({HAS_PENDING_MAIL})")
-"""Must match the partial index's predicate exactly, or SQLite will not use the index."""
+"""Matches the sessions that have pending messages.
+
+It must equal the partial index's predicate exactly, or SQLite will not use the index.
+"""
 QUEUED, DELIVERED = MessageState.QUEUED.value, MessageState.DELIVERED.value
 UNSETTLED = message_columns.state.in_([QUEUED, DELIVERED])
 OVERDUE_REPORTED = "overdue"

@@ -33,7 +33,11 @@ _SENDER_NAME = agent_messages.c.sender["name"].as_string()
 
 
 def admit_sender(connection: Connection, sender: Sender, recipient: Session) -> dict[str, Any]:
-    """Return the further fields of a message's stored sender. Raises Forbidden, or Conflict `message_loop`."""
+    """Check that a sender may message the recipient, and return the extra fields to store with the sender.
+
+    Those are the run that covers the message and, between a lead and its children, the sender's name. Raises Forbidden,
+    or Conflict `message_loop`.
+    """
     origin = None if sender.session_id is None else find_session(connection, sender.session_id)
     if origin is None:
         return {}
@@ -58,7 +62,11 @@ def select_message_counts(recipients: Sequence[str], covering: str | None) -> Se
 
 
 def has_stopped_waking(connection: Connection, run_id: str, recipient: Session) -> bool:
-    """Return whether a run or an ancestor was cancelled, a wake has met its usage limit, or it is a failed lead's."""
+    """Return whether the messages that a run covers must no longer wake their recipient.
+
+    That is so once the run or one of its ancestors is cancelled, or once one of the run's wakes has reached a usage
+    limit. If the recipient is a lead or a lead's child, a failure or a timeout counts like a cancellation.
+    """
     failures = (RunStatus.FAILED, RunStatus.TIMED_OUT) if find_lead(recipient) else ()
     if any(
         run.stop_reason in CASCADING_STOP_REASONS or run.status in failures for run in _read_line(connection, run_id)

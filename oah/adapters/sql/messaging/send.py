@@ -62,12 +62,11 @@ class _PendingWrites:
 
 
 class MessageSendRepository(Repository):
-    """Repository for sending messages."""
+    """Repository for sending messages. Implements `MessageSendStore`, which documents the methods."""
 
     def send_messages(
         self, messages_: Sequence[NewMessage], *, session_messages: int = 256
     ) -> list[SendReceipt | RequestError]:
-        """Send messages in one transaction and return a result or error for each."""
         if not messages_:
             return []
         with self._transaction(_collect_session_ids(messages_)) as transaction:

@@ -19,7 +19,10 @@ _chain = wake_chains.c
 
 
 def record_wake(connection: Connection, session_id: SessionId, sending_run: str | None) -> None:
-    """Add a locked session's new wake to its sender's chain. Any sender but a wake ends the session's chain."""
+    """Update the chain of wakes for a locked session's new wake.
+
+    If `sending_run` is itself a wake, the new wake extends that run's chain. Any other sender ends the session's chain.
+    """
     rows = select(runs.c.created_at, _chain.length, _chain.since)
     rows = rows.outerjoin_from(runs, wake_chains, _chain.session_id == runs.c.session_id)
     sender = (

@@ -81,7 +81,10 @@ def _move_cursor(connection: Connection, column: Column[Any], old: date, new: da
 
 
 def _find_horizon(connection: Connection, latest: datetime) -> datetime:
-    """Return a time before which no open transaction has ended a run. On SQLite, no other write is open."""
+    """Return the time up to which all endings of runs are committed, which is at most `latest`.
+
+    On PostgreSQL, the oldest open write transaction limits that time. On SQLite, no other write can be open.
+    """
     oldest_write = connection.scalar(_OLDEST_WRITE) if connection.dialect.name == "postgresql" else None
     return min(latest, oldest_write or latest)
 

@@ -22,7 +22,10 @@ _YOUNG_ATTEMPT = timedelta(minutes=1)
 
 
 def read_work_health(connection: Connection, workspace_id: WorkspaceId | None) -> WorkHealth:
-    """See `ActivityStore`."""
+    """Read the pools' recent outcomes, and count sleeping and rate-limited runs.
+
+    If `workspace_id` is None, the result covers all workspaces, and also has PostgreSQL's connection slots.
+    """
     timestamp = connection.execute(select(now())).scalar_one()
     is_held = exists().where(
         run_attempts.c.run_id == runs.c.id,
@@ -50,7 +53,7 @@ def _copies_repositories(connection: Connection) -> bool:
 
 
 def count_unsaved_sessions(connection: Connection) -> int:
-    """See `ActivityStore`."""
+    """Count the open sessions whose last snapshot or checkpoint has failed."""
     return connection.execute(select(func.count()).select_from(sessions).where(text(IS_UNSAVED))).scalar_one()
 
 

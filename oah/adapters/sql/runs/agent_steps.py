@@ -88,7 +88,10 @@ class _Call:
 
 
 class _StepBatch:
-    """Reads the stored steps first, and collects the changes, so that few statements serve a whole batch."""
+    """Collects the changes that a batch of step reports makes.
+
+    It reads all stored steps first, so that a few statements serve the whole batch.
+    """
 
     def __init__(self, transaction: HotTransaction, steps: Sequence[AgentStep]) -> None:
         run_ids = {step.fence.run_id for step in steps}

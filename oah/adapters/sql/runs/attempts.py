@@ -253,7 +253,10 @@ def _check_and_start(
     locked: Mapping[str, Sequence[Any]],
     claims: Mapping[str, StartClaim],
 ) -> dict[str, StartReply]:
-    """Start the locked sessions that are not held, paused or bound to another host, and explain the others."""
+    """Start a run in each locked session that is not held, paused or bound to another host.
+
+    Returns a reply for every locked session. The reply for a session that did not start gives the reason.
+    """
     elsewhere = {name: host for name, row in locked.items() if (host := _find_other_host(row, claims[name]))}
     paused = find_paused_sessions(sql.read_pauses(), locked)
     held = [name for name, row in locked.items() if row[HOLDS_INDEX] not in ({}, "{}")]
@@ -352,7 +355,10 @@ def release_attempt(transaction: Transaction, fence: RunFence) -> FencedRow:
 
 
 def _describe_open_question(transaction: Transaction, run: Run) -> dict[str, Any]:
-    """Return event data that names the question of a released run, and the author of an answer that it never got."""
+    """Return the event data about the open question of a released run, which is empty if it has none.
+
+    The data has the question's number. If an answer never reached the agent, it also has that answer's author.
+    """
     step = find_open_question(transaction, run) if run.status is RunStatus.WAITING_TOOL else None
     if step is None:
         return {}
@@ -368,7 +374,10 @@ def _stop_from_signal(signal: RunSignal) -> StopRequest:
 def _retry_or_end(
     transaction: HotTransaction, settlements: Sequence[Settlement]
 ) -> tuple[list[FencedRow], dict[int, DeferredRun | None]]:
-    """Queue the accepted retries, and end the other runs. Also return the retries' deferred runs, by position."""
+    """Queue the accepted retries, and end the other runs.
+
+    Returns one row for each settlement. It also returns each retry's deferred run, if any, by the settlement's index.
+    """
     requests = {each.fence: (_build_settle_row(each), each.retry) for each in settlements if each.retry is not None}
     queued = queue_retries(transaction, requests)
     retries = {index: queued.pop(each.fence) for index, each in enumerate(settlements) if each.fence in queued}

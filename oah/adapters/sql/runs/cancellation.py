@@ -113,7 +113,11 @@ def _cancel_trees(transaction: Transaction, roots: ColumnElement[bool], *, by: s
 
 
 def _find_covered(connection: Connection, roots: Sequence[RunId]) -> dict[RunId, list[RunId]]:
-    """Return the wakes and delegated tasks to cancel, for each run that has had any, also below finished runs."""
+    """Find the descendants of `roots` that are wakes or tasks of a lead's child, also those below finished runs.
+
+    The result maps a root to those of them that are unfinished and not yet stopping. A root that has never had such a
+    descendant is left out.
+    """
     c = runs.c
     is_covered = (c.kind == RunKind.WAKE.value) | exists().where(delegations.c.session_id == c.session_id)
     rows = select(c.id, c.parent_run_id, c.status, c.stop_reason, is_covered.label("is_covered"))

@@ -29,11 +29,14 @@ from oah.ports.store.types import ListFilter, RunSelection
 
 RARE_MATCHES = 200
 _ID_PART = re.compile(r"(?:[a-z]*_)?[0-9a-hjkmnp-tv-z]*")
-"""An optional prefix and Crockford base 32."""
+"""Matches a search text that could be part of an ID: an optional prefix such as `run_`, then Crockford base 32."""
 
 
 def select_conditions(connection: Connection, where: RunSelection) -> list[ColumnElement[bool]]:
-    """Build the conditions of a selection of runs, except for its workspace and statuses, which choose the index."""
+    """Build the SQL conditions for a selection of runs.
+
+    The workspace and the statuses are left to the caller, because they decide which index the query uses.
+    """
     equal = (
         (runs.c.session_id, where.session_id),
         (runs.c.parent_run_id, where.parent_run_id),
@@ -100,7 +103,10 @@ def _match_session(
 def _find_few_sessions(
     connection: Connection, indexed: Sequence[ColumnElement[bool]], workspace_id: WorkspaceId | None, *, by_label: bool
 ) -> list[str] | None:
-    """Look sessions up by their labels or directory. Return None for over `RARE_MATCHES`, and on SQLite."""
+    """Return the IDs of the sessions that match the `indexed` conditions on labels or the directory.
+
+    Returns None if more than `RARE_MATCHES` match, if there is no such condition, or on SQLite.
+    """
     if not indexed or connection.dialect.name != "postgresql":
         return None
     query = select(sessions.c.id).where(*indexed)

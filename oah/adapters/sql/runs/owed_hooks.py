@@ -23,7 +23,7 @@ from oah.core.model.runs.run import RunError, RunStatus
 _KIND = "hooks"
 _PREFIX = "lane:"
 _SCALING_WINDOW = timedelta(hours=1)
-"""For how long owed hooks keep a worker in their pool. No worker may serve their profile any more."""
+"""How long uncalled hooks count as work for their pool. The limit matters if no worker serves their profile."""
 _rows = worker_commands.c
 
 
@@ -44,19 +44,19 @@ def add(connection: Connection, owed: OwedHooks) -> None:
 
 
 def select_waiting(lanes: Sequence[Lane]) -> Select[Any]:
-    """Select the IDs of the lanes' rows that no worker has taken."""
+    """Build a query for the IDs of the lanes' queued hook calls that no worker has taken."""
     return select(_rows.id).where(_rows.worker_id.in_([_address(lane) for lane in lanes]), _rows.taken_at.is_(None))
 
 
 def take(connection: Connection, ids: Sequence[int]) -> list[OwedHooks]:
-    """Take the rows that no other worker has taken meanwhile."""
+    """Mark queued hook calls as taken and return them. Calls that another worker has taken meanwhile are skipped."""
     statement = update(worker_commands).where(_rows.id.in_(ids), _rows.taken_at.is_(None)).values(taken_at=now())
     columns = (_rows.id, _rows.worker_id, _rows.given_by, _rows.run_id, _rows.attempt, _rows.data)
     return decode_readable(_decode, connection.execute(statement.returning(*columns)).all())
 
 
 def list_lanes(connection: Connection) -> list[Lane]:
-    """Return the lanes that need a worker for their hooks."""
+    """Return the lanes that have recent hook calls which no worker has taken."""
     is_recent = age_us(_rows.at) < _SCALING_WINDOW // timedelta(microseconds=1)
     statement = select(_rows.worker_id).where(_rows.taken_at.is_(None), _rows.kind == _KIND, is_recent).distinct()
     return list(map(_parse_address, connection.execute(statement).scalars()))

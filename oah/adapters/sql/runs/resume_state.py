@@ -40,10 +40,7 @@ class ConversationRepository(Repository):
     """Repository for the resume state of sessions. Implements `ConversationStore`."""
 
     def unbind_homes(self, sessions_: Sequence[tuple[SessionId, str]]) -> int:
-        """Unbind session homes from the given hosts and return how many changed.
-
-        Each home is rechecked under its session's lock, because a run started meanwhile may have moved it.
-        """
+        # Each home is rechecked under its session's lock, because a run started meanwhile may have moved it.
         count = 0
         for session_id, place in sessions_:
             with self._transaction([session_id]) as transaction:
@@ -59,7 +56,6 @@ class ConversationRepository(Repository):
         return count
 
     def record_agent_opened(self, fence: RunFence, agent: OpenedAgent) -> bool:
-        """Record how the attempt's agent was launched, or return False if the fence no longer matches."""
         ref, reason = sanitize_optional_text(agent.session_ref), sanitize_optional_text(agent.reason)
         with self._hot_transaction([fence.session_id]) as transaction:
             if not is_active(transaction, fence):

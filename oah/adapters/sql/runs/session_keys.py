@@ -1,6 +1,7 @@
-"""Map each caller's key to its latest session.
+"""Map each session key to the latest session that has had it.
 
-A key is free once that session is no longer open, so closing a session needs no write here.
+A *session key* is a caller's own name for a session. It is free once that session is no longer open, so closing a
+session needs no write here.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ def select_submitted(workspace_id: WorkspaceId, idempotency_key: str) -> Select[
 
 @contextmanager
 def locked_key(transaction: Transaction, workspace_id: WorkspaceId, key: str) -> Iterator[SessionId | None]:
-    """Lock a key until the transaction ends, and yield its open session. Lock no existing session after this."""
+    """Lock a session key until the transaction ends, and yield the ID of its open session, or None.
+
+    To avoid deadlocks, the caller must not lock an existing session afterwards.
+    """
     connection = transaction.connection
     locking = select_latest(workspace_id, key).with_for_update()
     while (row := connection.execute(locking).first()) is None:  # Retention can delete the row in between.

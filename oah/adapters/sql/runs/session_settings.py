@@ -44,7 +44,10 @@ def change_settings(
 
 
 def require_lasting_change(transaction: Transaction, session_id: SessionId, columns: Mapping[str, Any]) -> None:
-    """Raise `Conflict` (`session_busy`) if a queued run carries settings that would undo a change when it starts."""
+    """Raise `Conflict` (`session_busy`) if a queued run would undo the change of settings in `columns`.
+
+    A run can carry settings of its own, which replace the session's when that run starts.
+    """
     changed = apply_columns(session_from_row(transaction.sessions[session_id]), columns)
     queued = select(runs.c.id, runs.c.options).filter_by(session_id=session_id, status="queued")
     for run in transaction.connection.execute(queued.where(runs.c.options.is_not(None))).all():

@@ -69,7 +69,7 @@ def insert_session(connection: Connection, session: Session) -> None:
 
 
 class SessionRepository(Repository):
-    """Repository for sessions."""
+    """Repository for sessions. Implements `SessionStore`, which documents the methods."""
 
     def create_session(self, session: Session) -> Session:
         """Create a session. Raises `NotFound` for an unknown workspace and `Conflict` for a duplicate ID."""
@@ -78,7 +78,6 @@ class SessionRepository(Repository):
             return _get_session(connection, session.id, session.workspace_id)
 
     def create_session_once(self, session: Session, key: str, request_hash: str) -> Session:
-        """Create a session, or return the one created with this key. Raises `Conflict` if the hashes differ."""
         with self._transaction() as transaction:
             earlier = _record_request(transaction, session.workspace_id, Idempotency(key, request_hash), session.id)
             if earlier is None:
@@ -86,7 +85,6 @@ class SessionRepository(Repository):
             return _get_session(transaction.connection, earlier or session.id, session.workspace_id)
 
     def find_keyed_session(self, workspace_id: WorkspaceId, key: str, *, idempotency_key: str | None) -> Session | None:
-        """Return the session of the submit that has used `idempotency_key`, or else the key's open session."""
         with self._database.read() as connection:
             if idempotency_key and (earlier := connection.scalar(select_submitted(workspace_id, idempotency_key))):
                 return _get_session(connection, SessionId(earlier), workspace_id)
@@ -97,10 +95,6 @@ class SessionRepository(Repository):
     def open_keyed_session(
         self, workspace_id: WorkspaceId, key: str, new: Session | None, once: Idempotency | None
     ) -> tuple[Session, KeyOutcome] | None:
-        """Return the key's open session, or else store `new` under the key. Without either, return None.
-
-        A repeated request gets its first session, even if that has closed. Raises `Conflict` if the hashes differ.
-        """
         with self._transaction() as transaction, locked_key(transaction, workspace_id, key) as holder:
             connection = transaction.connection
             chosen = holder or (None if new is None else new.id)
@@ -115,7 +109,6 @@ class SessionRepository(Repository):
             return _get_session(connection, new.id, workspace_id), KeyOutcome.CREATED
 
     def get_session_workspaces(self, session_ids: Collection[SessionId]) -> dict[SessionId, WorkspaceId]:
-        """Return the workspace of each session that exists."""
         with self._database.read() as connection:
             statement = select(sessions.c.id, sessions.c.workspace_id).where(
                 in_values(connection, sessions.c.id, session_ids)
@@ -123,7 +116,6 @@ class SessionRepository(Repository):
             return {row.id: row.workspace_id for row in connection.execute(statement)}
 
     def get_overviews(self, session_ids: Collection[SessionId]) -> dict[SessionId, SessionOverview]:
-        """Return the first prompt, the active run and the newest run of each session."""
         own = runs.c.session_id == sessions.c.id
         first = select(func.substr(runs.c.input, 1, 200)).where(own).order_by(runs.c.created_at, runs.c.id).limit(1)
         active = (select(column).where(own, text(ACTIVE)) for column in (runs.c.id, runs.c.status))
@@ -137,7 +129,6 @@ class SessionRepository(Repository):
             return {session_id: SessionOverview(*fields) for session_id, *fields in rows}
 
     def get_session_agents(self, session_ids: Collection[SessionId]) -> dict[SessionId, str]:
-        """Return the agent profile of each session."""
         with self._database.read() as connection:
             rows = connection.execute(
                 select(sessions.c.id, sessions.c.agent).where(in_values(connection, sessions.c.id, session_ids))
@@ -145,7 +136,6 @@ class SessionRepository(Repository):
             return {row.id: row.agent for row in rows}
 
     def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
-        """Return a session, or raise `NotFound` if it is missing or in another workspace."""
         with self._database.lookup() as sql:
             return _require_session(sql.read_session(session_id), session_id, workspace_id)
 
@@ -182,7 +172,6 @@ class SessionRepository(Repository):
             )
 
     def relocate_sessions(self, moves: PathMoves, *, place: str) -> list[Session]:
-        """Update the directories of the sessions whose home is at `place` or nowhere yet, and return those sessions."""
         query = select(sessions.c.id, sessions.c.cwd, sessions.c.home, sessions.c.worktree).order_by(sessions.c.id)
         relocated = []
         with self._database.write() as connection:
@@ -203,11 +192,7 @@ class SessionRepository(Repository):
         by: str = "system",
         only_if_idle: bool = False,
     ) -> Session:
-        """Update the session fields listed in `UPDATABLE_FIELDS`. `options` are merged, and None removes one.
-
-        Raises `Conflict` with code `session_busy` if `options` or `env` would change while a run is active. With
-        `only_if_idle`, a queued run counts too.
-        """
+        # Only the fields in `UPDATABLE_FIELDS` can change.
         if unknown := set(changes) - UPDATABLE_FIELDS:
             raise InvalidRequest(f"cannot update session fields: {', '.join(sorted(unknown))}")
         values = dict(changes)
@@ -228,17 +213,12 @@ class SessionRepository(Repository):
             return _get_session(transaction.connection, session_id, workspace_id)
 
     def apply_pending_settings(self, fence: RunFence) -> Session | None:
-        """Give a session the settings that its starting run carries, once. Return None if the attempt is fenced out."""
         with self._transaction([fence.session_id]) as transaction:
             if not apply_pending_settings(transaction, fence):
                 return None
             return _get_session(transaction.connection, fence.session_id, None)
 
     def move_key(self, source: SessionId, key: str, new: Session, *, once: Idempotency | None, by: str) -> Session:
-        """Close a session and store `new` under its key, in one transaction. A repeated request gets its first result.
-
-        Raises `Conflict` (`session_busy`, `session_key_taken` or `idempotency_conflict`).
-        """
         workspace_id = new.workspace_id
         with (
             self._locked_session(source, workspace_id) as transaction,
@@ -260,15 +240,10 @@ class SessionRepository(Repository):
             return _get_session(transaction.connection, new.id, workspace_id)
 
     def is_submitted(self, workspace_id: WorkspaceId, idempotency_key: str) -> bool:
-        """Return whether a submit has used this idempotency key."""
         with self._database.read() as connection:
             return connection.scalar(select_submitted(workspace_id, idempotency_key)) is not None
 
     def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str = "system") -> Session:
-        """Close a session, or mark it `closing` while it still has runs.
-
-        Repeated calls have no effect. Raises `Conflict` with code `session_busy` if a run is active.
-        """
         with self._locked_session(session_id, workspace_id) as transaction:
             if transaction.hot.active_sessions([session_id]):
                 raise Conflict(f"session {session_id} has an active run", code="session_busy", hint="cancel it first")
@@ -280,7 +255,6 @@ class SessionRepository(Repository):
     def reopen_session(
         self, session_id: SessionId, workspace_id: WorkspaceId | None, *, within: timedelta | None, by: str = "system"
     ) -> Session:
-        """Open a session again. Raises `Conflict` (`session_expired`) if it closed more than `within` ago."""
         with self._locked_session(session_id, workspace_id) as transaction:
             session = _get_session(transaction.connection, session_id, workspace_id)
             closed_at = session.closed_at
@@ -318,7 +292,6 @@ class SessionRepository(Repository):
             return _get_session(transaction.connection, session_id, workspace_id)
 
     def pause_unfinished(self) -> dict[SessionId, list[RunId]]:
-        """Pause every session with unfinished runs or pending messages, and return the runs of each in queue order."""
         live = select(runs.c.session_id, runs.c.id).where(runs.c.status.in_(("queued", "running", "waiting_tool")))
         with self._database.read() as connection:
             with_mail = connection.scalars(select(sessions.c.id).where(sessions.c.unsettled > 0))

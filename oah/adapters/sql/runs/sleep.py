@@ -43,7 +43,10 @@ def fall_asleep(transaction: Transaction, run: Run) -> None:
 
 
 def select_due(*, everyone: bool) -> Select[tuple[str, str]]:
-    """Select the IDs and sessions of the runs to wake. An answer clears its question's deadline."""
+    """Build a query for the IDs and sessions of the sleeping runs that must wake.
+
+    A run must wake once it is answered, cancelled or past its deadline. With `everyone`, all sleeping runs must.
+    """
     step = run_steps.c
     unanswered = exists().where(
         step.run_id == runs.c.id,
@@ -57,7 +60,7 @@ def select_due(*, everyone: bool) -> Select[tuple[str, str]]:
 
 
 def select_tied_workers() -> Select[tuple[str]]:
-    """Select the workers that sleeping runs still name."""
+    """Build a query for the workers that have the only copy of a sleeping run's session."""
     return select(runs.c.worker_id).where(text(ACTIVE), runs.c.claim_token.is_(None), runs.c.worker_id.is_not(None))
 
 
@@ -86,7 +89,10 @@ def wake(transaction: Transaction, run_id: RunId, *, everyone: bool) -> int:
 
 
 def _owe_hooks(transaction: Transaction, run: Run, status: RunStatus, error: RunError | None) -> None:
-    """Leave the run's final hooks to a worker. A run without hooks must not start one in an empty pool."""
+    """Queue the final hook calls of a run that ended in its sleep, so that a worker makes them later.
+
+    Nothing is queued for a run without hooks, because the entry would make an empty pool start a worker.
+    """
     waits = select(run_steps.c.data[HOOKS_KEY].as_boolean()).where(
         run_steps.c.run_id == run.id, run_steps.c.attempt == run.attempt, run_steps.c.kind == StepKind.WAIT.value
     )

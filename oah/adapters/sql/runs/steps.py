@@ -61,14 +61,12 @@ _READ_RECENT_EVENTS = Statement(
 
 
 class StepRepository(Repository):
-    """Repository for run steps and waits."""
+    """Repository for run steps and waits. Implements `StepStore`, which documents the methods."""
 
     def get_active_fence(self, run_id: RunId) -> RunFence | None:
-        """Return the fence of the run's active attempt, if any."""
         return self.get_active_fences([run_id]).get(run_id)
 
     def get_active_fences(self, runs_: Collection[RunId]) -> Mapping[RunId, RunFence]:
-        """Return the fence of each given run that is active."""
         if not runs_:
             return {}
         c = runs.c
@@ -83,14 +81,13 @@ class StepRepository(Repository):
             }
 
     def begin_step(self, caller: RunCaller, step: NewStep) -> Step:
-        """Start a step. Step numbers continue across attempts and include system steps."""
+        # Step numbers continue across attempts, and include system steps.
         require_storable(name=step.name)
         with self._hot_fenced_run(caller) as (transaction, run):
             record_activity(transaction, run)
             return insert_step(transaction, run, step, step.timeout or select_step_timeout(run, step.kind))
 
     def end_step(self, caller: RunCaller, number: int, outcome: StepOutcome, data: Mapping[str, Any]) -> Step:
-        """Finish a step. A step that has already ended keeps its outcome."""
         with self._hot_fenced_run(caller) as (transaction, run):
             record_activity(transaction, run)
             step = _get_step(transaction, run.id, number)
@@ -102,7 +99,6 @@ class StepRepository(Repository):
             return _get_step(transaction, run.id, number)
 
     def record_progress(self, caller: RunCaller, data: Mapping[str, Any]) -> RunUpdateResult:
-        """Append a progress event, unless the attempt has had one very recently."""
         with self._hot_fenced_run(caller) as (transaction, run):
             if _has_recent_progress(transaction, run):
                 return RunUpdateResult(run)
@@ -112,7 +108,6 @@ class StepRepository(Repository):
     def wait_run(
         self, caller: RunCaller, reason: str, *, timeout: timedelta | None, children: bool = False
     ) -> RunUpdateResult:
-        """Put a run into the waiting state, recording the start time and reason as a wait step."""
         require_storable(reason=reason)
         with self._fenced_run(caller, write="wait") as (transaction, run):
             if run.status is RunStatus.WAITING_TOOL:
@@ -124,7 +119,7 @@ class StepRepository(Repository):
             return RunUpdateResult(read_run(transaction, run.id), number)
 
     def resume_run(self, caller: RunCaller) -> RunUpdateResult:
-        """End a run's wait. A run that waits for children resumes only when its worker has a free slot."""
+        # A run that waits for children resumes only when its worker has a free slot.
         with self._fenced_run(caller, write="resume") as (transaction, run):
             if answer_child_wait(transaction, run, by=caller.by):
                 return RunUpdateResult(run)
@@ -132,7 +127,6 @@ class StepRepository(Repository):
             return _resume(transaction, run, {"by": caller.by} if caller.by else {})
 
     def get_open_waits(self, runs: Sequence[RunId]) -> Mapping[RunId, Step]:
-        """Return the latest open wait step of each run."""
         if not runs:
             return {}
         c = run_steps.c
@@ -142,10 +136,7 @@ class StepRepository(Repository):
             return {step.run_id: step for step in map(step_from_row, connection.execute(statement))}
 
     def send_input_command(self, caller: RunCaller, text: str, *, request_id: RunId) -> WorkerId | None:
-        """Queue an input command for a waiting run and return its worker.
-
-        The session lock ensures that the command targets the waiting attempt.
-        """
+        # The session lock ensures that the command targets the waiting attempt.
         with self._fenced_run(caller, active=False) as (transaction, run):
             if run.status is not RunStatus.WAITING_TOOL:
                 raise Conflict(
@@ -173,11 +164,7 @@ class StepRepository(Repository):
     def complete_input_command(
         self, caller: RunCaller, command_id: int, delivery: InputDelivery, *, resumed: bool
     ) -> RunUpdateResult:
-        """Record the result of an input command.
-
-        If the command resumed the run but its text was not typed, the run waits again. A run resumed by other input
-        keeps running.
-        """
+        # A run that other input has resumed keeps running.
         with self._fenced_run(caller, active=False) as (transaction, run):
             answered = (
                 update(worker_commands)
@@ -194,7 +181,7 @@ class StepRepository(Repository):
             )
 
     def record_hook_notice(self, session_id: SessionId, run_id: RunId, attempt: int, data: Mapping[str, Any]) -> int:
-        """Append a hook notice event and return its number, or 0 if the session no longer exists."""
+        # The result is 0 if the session no longer exists.
         with self._transaction([session_id]) as transaction:
             if session_id not in transaction.sessions:
                 return 0  # deleted by retention

@@ -294,7 +294,10 @@ class SubmitBatch:
         self._queued_by_workspace[new.workspace_id] += 1
 
     def _stop(self, new: NewRun, active: ActiveRow, state: SubmitSession) -> InterruptedRun:
-        """Request a stop of the active run. A rollback voids it even if a stop was already requested."""
+        """Ask the session's active run to stop for a new run.
+
+        A rollback also voids the active run, even if it was already asked to stop.
+        """
         void = new.on_busy is OnBusy.ROLLBACK
         reason = StopReason.ROLLBACK if void else StopReason.INTERRUPT
         self._sql.stop_run(active.run_id, new.by, reason, void=void)

@@ -116,7 +116,10 @@ class WebhookRepository(Repository):
 
 
 def _keep_previous_secret(secret: str, overlap: timedelta | None) -> dict[str, Any]:
-    """Build the values that keep the replaced secret for `overlap`. A repeated request keeps the same one."""
+    """Build the column values that keep a webhook's replaced secret valid for `overlap`.
+
+    If `secret` is already the current one, as in a repeated request, the previous secret stays as it is.
+    """
     if not overlap:
         return {"previous_secret": None, "previous_secret_until": None}
     return {

@@ -29,9 +29,10 @@ _INSERT_DELIVERY = Statement(
 
 
 def enqueue_questions(transaction: HotTransaction, asked: Sequence[tuple[Run, int]]) -> None:
-    """Queue `question.asked` for runs and the numbers of their `run.waiting_tool` events.
+    """Queue a `question.asked` delivery for each subscribed webhook of each run.
 
-    That event alone would not do, because it also reports the waits that need no person.
+    `asked` pairs each run with the number of its `run.waiting_tool` event. A webhook for that event would not do,
+    because the event also reports waits that need no person.
     """
     if not asked:
         return

@@ -109,7 +109,10 @@ def _collect_changes(values: dict[str, Any], current: Entry) -> Entry:
 
 
 def _take_pool(session: Spec, current: Mapping[str, Any]) -> str | None:
-    """Return the repository's new pool. It stays among the watch's options only if it has to replace one there."""
+    """Return the pool in the `session` options, which becomes the repository's pool.
+
+    It is removed from those options, unless the watch has a pool of its own that it must replace.
+    """
     has_own = "pool" in current.get("watch", {}).get("session", {})
     pool: str | None = session.get("pool") if has_own else session.pop("pool", None)
     return pool

@@ -73,9 +73,10 @@ class CallerEnvironment:
     def session_fields(
         self, spec: Mapping[str, Any], default_env: Mapping[str, Any], *, shared: bool = False, is_child: bool = False
     ) -> dict[str, Any]:
-        """Return a new session's `env` with the provider variables, and its `metadata`. Raises InvalidRequest.
+        """Return a new session's `env` with the user's provider variables, and its `metadata`.
 
-        On a `shared` server, a session with a key of its own gets none: that key was not meant for their endpoint.
+        On a `shared` server, a session with a key of its own gets none of those variables. Its key was not meant for
+        the endpoint that they name. Raises InvalidRequest.
         """
         env = spec.get("env", {})
         own = {**default_env, **env}
@@ -164,7 +165,10 @@ class CallerEnvironment:
     def _require_listed_provider(
         self, spec: Mapping[str, Any], default_env: Mapping[str, Any], passed: Mapping[str, Any]
     ) -> None:
-        """Refuse an unlisted provider that only the project's settings name, because a provider is always allowed."""
+        """Raise InvalidRequest if the project's settings alone choose a provider that the host list lacks.
+
+        A session can always reach its provider, so a project could otherwise use that to get around the list.
+        """
         env = spec.get("env", {})
         settings = self._read_provider_settings(None, {**default_env, **env}.get(self._directory_variable))
         user = UserProvider(self._rules, os.environ, settings.variables)

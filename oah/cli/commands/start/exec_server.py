@@ -94,7 +94,10 @@ class ExecServer(ABC):
 
     @abstractmethod
     def admit(self, session: documents.Session, *, named: bool) -> None:
-        """Accept an existing session, which the user has `named` or --continue has found. Raises Conflict."""
+        """Check that this command may continue an existing session, or raise Conflict.
+
+        `named` means that the user has named the session. Otherwise --continue has found it.
+        """
 
     @abstractmethod
     def serve(self, session: documents.Session) -> Service:
@@ -120,11 +123,14 @@ class ExecServer(ABC):
         return "the worker of this session cannot get your settings"
 
     def has_unstored_owner(self, session: documents.Session) -> bool:
-        """Return whether an earlier release has chosen `own` for the session, which does not show that yet."""
+        """Return whether an earlier release has recorded `--permissions own` only in the data directory.
+
+        The session's own fields do not show that choice yet.
+        """
         return False
 
     def forget_owner(self, session: documents.Session) -> None:  # noqa: B027 - only the user's servers have records
-        """Record that the session has another level than `own`, so that an earlier release sees that too."""
+        """Remove the session's `--permissions own` from the data directory's record, which earlier releases read."""
 
     def mark_attended(self, session: documents.Session) -> None:  # noqa: B027 - only the user's servers have records
         """Record that a person has started the session, so that an earlier release sees that too."""

@@ -82,7 +82,10 @@ def find_session(server: ExecServer, options: ExecOptions) -> documents.Session:
 
 
 def _choose_permissions(server: ExecServer, session: documents.Session, options: ExecOptions) -> documents.Session:
-    """Let the user's settings decide for a new session, on request or for a person who has chosen no level."""
+    """Apply `--permissions own` to a new session, so that the user's settings decide what its agent may do.
+
+    This happens on request, and by default if a person has typed the command and the session has no level.
+    """
     if options.asks_for_own:
         return _require_own_permissions(server, session)
     if options.is_typed and not session.get("permissions") and server.use_own_permissions(session) is None:
@@ -100,7 +103,10 @@ def _require_own_permissions(server: ExecServer, session: documents.Session) -> 
 
 
 def _keep_own_permissions(server: ExecServer, session: documents.Session) -> documents.Session:
-    """Carry over an earlier release's choice. If that is impossible now, the next command tries again."""
+    """Store in the session the `--permissions own` that an earlier release has recorded elsewhere.
+
+    If that is impossible now, print a warning. The next command tries again.
+    """
     try:
         obstacle = server.use_own_permissions(session)
     except Conflict:

@@ -202,7 +202,10 @@ def _detach(server: ExecServer, session: documents.Session, run: documents.Submi
 
 
 def _return_to_task(connection: Connection, options: ExecOptions) -> None:
-    """Show a session's unfinished runs in order, or else its last result. A stopped task gets a worker again."""
+    """Follow a session's unfinished runs in order, or else show its last result.
+
+    If the session's runs have stopped with their private server, they get a worker again.
+    """
     stdin = StandardInput(options.stdin)
     with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
         server = choose_server(connection, cleanup, continues=True, stay=True)
@@ -222,7 +225,10 @@ def _return_to_task(connection: Connection, options: ExecOptions) -> None:
 def requeue_and_follow(
     connection: Connection, run_id: str, *, reason: str | None, start: str | None, as_json: bool
 ) -> None:
-    """Requeue a run on a private server, and follow it as `oah exec` does. That server works only for a command."""
+    """Requeue a run on a private server, and follow it as `oah exec` does.
+
+    The command must follow the run, because that server runs only the sessions of connected commands.
+    """
     options = ExecOptions(as_json=as_json)
     with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
         server = choose_server(connection, cleanup, continues=False)
@@ -252,7 +258,11 @@ def _exit_unless_completed(outcome: _Outcome, explain_key: Callable[[], str | No
 
 
 def _choose_selector(session_id: str, options: ExecOptions, *, stays_open: bool, typed: bool) -> str | None:
-    """Return the option to suggest for the next prompt. A person needs no ID, unless they work with IDs."""
+    """Return the option with which the user can send the next prompt to this session, if there is one.
+
+    A person who has `typed` the command gets `-c`, unless they used --keep or --session. Otherwise the option is
+    `--session ID`, if the session stays open.
+    """
     if stays_open and (not typed or options.keep or options.session):
         return f"--session {show_id(session_id)}"
     return "-c" if typed else None
@@ -267,7 +277,10 @@ def _converse(
     *,
     after: int | None = None,
 ) -> _Outcome:
-    """Follow a run from the event after `after`, and then run the reason for each refused request."""
+    """Follow a run from the event after `after`, and return the command's outcome.
+
+    If the user refuses a request and gives a reason, that reason becomes the next run, which is followed too.
+    """
     from oah.client.patience import waiting_for
 
     client = server.client

@@ -77,7 +77,10 @@ class InstalledAgents:
         return _load_profiles(self.data_dir)
 
     def list_programs(self, arguments: str) -> list[Drivers]:
-        """Return each program's profiles. A successor would ignore a session's `arguments`, so it then has none."""
+        """Return the profiles among which to choose for each agent program.
+
+        If the session has extra `arguments`, the successor profiles are left out, because they would ignore those.
+        """
         from oah.core.dialogue.config.profile import list_recommended
 
         return [each._replace(successor="") if arguments else each for each in list_recommended(self.profiles)]
@@ -103,7 +106,10 @@ class InstalledAgents:
         return [name for name, profile in self.profiles.items() if self.find_fault(profile) is None]
 
     def passes_check(self, agent: str) -> bool:
-        """Check a profile that supersedes another as a shared worker would, and say why it is not used."""
+        """Return whether a profile may be chosen, and print a warning if not.
+
+        Only a profile that supersedes another is tested, with the check that a shared worker would make.
+        """
         from oah.bootstrap.sessions.agent_path import agent_path
         from oah.bootstrap.sessions.program_gate import ProgramGate
 
@@ -122,7 +128,10 @@ class InstalledAgents:
         return fault is None
 
     def adapt_fallback(self, agent: str, spec: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the session fields that make a chosen fallback as careful as ACP, and print what it lacks."""
+        """Return the session fields that make a fallback profile ask the same questions as the preferred ACP profile.
+
+        This also prints the features that the fallback lacks. The result is empty if `agent` is no fallback.
+        """
         from oah.core.dialogue.config.profile import choose_fallback_permissions
 
         preferred = next((each for each in self.profiles.values() if each.recommended and each.fallback == agent), None)

@@ -42,7 +42,10 @@ def has_key_helper(path: Path) -> bool:
 
 
 def parse_toml_provider(text: str, layout: SettingsLayout, environment: Mapping[str, str]) -> ConfiguredProvider:
-    """Read the selected provider. One that takes the stored login needs no variables, unless a key is exported."""
+    """Return the provider that a `config.toml` selects.
+
+    A provider that uses the stored login needs no variables, unless the user has exported a key.
+    """
     try:
         config = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:  # The program may accept newer TOML.

@@ -180,7 +180,11 @@ class RunFollower:
         self._print_line("\n".join(lines))
 
     def _refuse(self, reason: str | None, number: int | None) -> bool:
-        """End the turn if the user gave a reason. A plain refusal would let the agent go on without knowing it."""
+        """Pass on the user's reason for refusing a request, and return whether there is a reason.
+
+        The run is cancelled so that the reason can be its successor's prompt, because a plain refusal would let the
+        agent continue without it. With `keeps_run`, the reason goes to the same run instead.
+        """
         if reason is not None and self._keeps_run:
             with contextlib.suppress(Conflict):  # The question was answered elsewhere.
                 self._client.send_input(self.run_id, "no", question=number, reason=reason)
@@ -253,7 +257,7 @@ class ChildFollower(RunFollower):
 
 
 def _remove_other_numbers(text: str, choices: Mapping[str, Choice]) -> str:
-    """Remove the numbers in a screen dialog's own list that the terminal gives to other choices."""
+    """Replace the numbers in a dialog's own list of choices with dashes, where OAH shows other numbers for them."""
     lines = text.splitlines()
     renumbered = {choice.key: choice.words for key, choice in choices.items() if key != choice.key}
     for index in reversed(range(len(lines))):

@@ -64,7 +64,7 @@ def _list_subjects(step: Mapping[str, Any]) -> list[str]:
 
 
 def _read_cut_input(text: str) -> dict[str, str] | str:
-    """Return the texts in a long input, of which a step keeps only the start of the JSON."""
+    """Return the text fields of a tool call's input, of which the step has kept only the start of the JSON."""
     if not text.startswith("{"):
         return text
     fields: dict[str, str] = {}

@@ -112,7 +112,10 @@ def _configure(settings: Settings, *, workers: WorkerRange, slots: int | None, g
 
 
 def _create_secrets_key(settings: Settings) -> None:
-    """Create the key file unless stored secrets need the lost one. The API reports those."""
+    """Create the file with the key that encrypts secrets, if there is no key.
+
+    No file is created if stored secrets need a key that was lost. The API reports those secrets.
+    """
     from oah.adapters.system.cipher import KEY_FILE, create_key_file
 
     if settings.secrets_key is not None or (settings.data_dir / KEY_FILE).exists():

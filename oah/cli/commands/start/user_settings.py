@@ -108,7 +108,10 @@ def read_user_settings(
 
 
 def _add_login(settings: UserSettings, layout: SettingsLayout, root: Path) -> UserSettings:
-    """Describe the way to the stored login, and what to remove from the home if the agent does not get it."""
+    """Add to `settings` the variables or home files with which the agent can use the user's stored login.
+
+    The result also names the files to remove from the agent's home if it does not get that login.
+    """
     link, config = f"{layout.directory}/{layout.login}", f"{layout.directory}/config.toml"
     if layout.login_variable:
         login = {"env": {layout.login_variable: os.environ.get(layout.login_variable) or str(root)}}

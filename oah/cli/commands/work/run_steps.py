@@ -82,7 +82,10 @@ def _give_input(
 
 
 def _by_run_or_session(connection: Connection, name: str, call: Callable[[str], None]) -> None:
-    """Call a function with a run's ID. A session, which its list shows instead, stands for its active run."""
+    """Call `call` with the run that `name` identifies.
+
+    If `name` is a session, use its active run, or else a run whose question was lost with its private server.
+    """
     try:
         call(name)
         return

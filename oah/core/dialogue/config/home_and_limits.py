@@ -28,7 +28,7 @@ class WorktreeTable(Schema):
     repo: str = Field(pattern=r"^/[^\x00]*$", description="an absolute path")
     """The repository."""
     ref: str = Field(default="HEAD", description="a string")
-    """Where to start."""
+    """The git ref from which the worktree starts."""
 
     @field_validator("ref")
     @classmethod

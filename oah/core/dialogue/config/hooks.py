@@ -25,7 +25,7 @@ class HookTable(Schema):
     when: Sequence[Annotated[HookTrigger, Field(strict=False)]] = Field(
         min_length=1, description=f"one or more of {', '.join(HookTrigger)}"
     )
-    """Triggers."""
+    """The points in a run's life that trigger the hook."""
     command: Sequence[Annotated[str, Field(min_length=1)]] | None = Field(
         default=None, min_length=1, description="a list of words: the program and its arguments"
     )

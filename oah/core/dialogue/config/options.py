@@ -13,16 +13,20 @@ from oah.core.parsing.validation import Schema
 
 
 class LaunchTable(Schema):
-    """What an option adds to the program's start. `{value}` is the option's value, and `{toml}` the same as TOML."""
+    """The arguments, variables and settings that a session option adds when OAH starts the agent program.
+
+    In each of them, `{value}` stands for the option's value, and `{toml}` for that value in TOML syntax.
+    """
 
     argv: Strings = ()
-    """Arguments."""
+    """Arguments to add to the program's command line."""
     env: Mapping[str, str] = {}
-    """Variables."""
+    """Environment variables to set for the program."""
     config: Mapping[str, Any] = {}
-    """ACP: merged into the session's `_meta`, or into `acp.config_env`. A top-level `{toml}` stays a table."""
+    """ACP: settings to merge into the session's `_meta`, or into `acp.config_env`. A top-level `{toml}` stays a table.
+    """
     mode: str = ""
-    """ACP: the session mode."""
+    """ACP: the session mode to select."""
 
 
 class DelegationTable(LaunchTable):

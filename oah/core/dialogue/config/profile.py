@@ -140,7 +140,7 @@ class RecoveryTable(Schema):
     )
     """Action when the worker is lost."""
     max_attempts: int | None = Field(default=None, ge=0, description="a whole number; 0 disables recovery")
-    """Most recoveries."""
+    """Maximum number of times that a lost run is requeued."""
 
 
 class ProfileTable(Schema):

@@ -66,7 +66,7 @@ class CheckTable(Schema):
     """Points the program at the mock model, with `{url}`, `{key}` and `{config}` (the directory of `files`)."""
 
     env: Mapping[str, str] = {}
-    """Variables."""
+    """Environment variables to set for the check."""
     files: Mapping[Annotated[str, Field(pattern="^[^/]+$")], str] = Field(
         default={}, description="a table of texts by plain file name"
     )

@@ -124,9 +124,9 @@ class ScreenTable(Schema):
     dialogs: Sequence[DialogTable] = ()
     """The known dialogs."""
     submit: SubmitTable = Field(default_factory=SubmitTable)
-    """Typing."""
+    """How a prompt is typed."""
     reply: ReplyTable = Field(default_factory=ReplyTable)
-    """Reading."""
+    """How a reply is read from the screen."""
     busy: Strings = ()
     """Lines shown during work."""
     busy_above: int | None = None

@@ -121,7 +121,7 @@ def answer_tool(tool: ToolRequest, answer: Json) -> Json:
 
 
 def answer_questions(request: Json, answer: Json) -> Json:
-    """Return the response to those questions, given that to their form."""
+    """Return the response to a `can_use_tool` request with the model's questions, given the user's answered form."""
     if answer.get("action") != "accept":
         return {"behavior": "deny", "message": "The user declined to answer."}
     texts = {each.text: ", ".join(read_answers(answer, number)) for number, each in enumerate(list_questions(request))}

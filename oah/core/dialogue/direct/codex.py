@@ -18,7 +18,11 @@ from oah.core.dialogue.user_configuration import OWN_MODE
 
 @dataclass(frozen=True, slots=True)
 class Mode:
-    """When Codex asks, and its sandbox as a thread and a turn name it. The turn's overrides a repository's settings."""
+    """The settings of one permission mode: when Codex asks for approval, and which sandbox it uses.
+
+    A thread names the sandbox in `sandbox`, and a turn in `sandbox_policy`. The turn's value overrides a repository's
+    settings.
+    """
 
     approval_policy: str | None
     sandbox: str | None
@@ -250,7 +254,7 @@ def list_questions(params: Json) -> list[ModelQuestion]:
 
 
 def answer_questions(params: Json, answer: Json) -> Json:
-    """Return the response to those questions, given that to their form."""
+    """Return the response to a request for the user's input, given the user's answered form."""
     questions = enumerate(get_list(params, "questions"))
     return {"answers": {get_text(each, "id"): {"answers": read_answers(answer, number)} for number, each in questions}}
 

@@ -36,7 +36,11 @@ def format_agent_messages(messages: Iterable[AgentMessage]) -> str:
 
 
 def _introduce(name: str) -> str:
-    """Name a lead or a child, and say how to answer. A program may present the text as its user's."""
+    """Return the header for a message from a lead, a child or OAH itself.
+
+    It names the sender, because a program may present the text as its user's. An agent's message also says how to
+    answer.
+    """
     if name == SYSTEM:
         return f"Notice from {SYSTEM}"
     how = f'with oah\'s send tool, to "{name}"' + ", or in your final reply" * (name == LEAD)

@@ -48,7 +48,10 @@ class HeldRuns:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """One problem. `documents.CurrentProblem` describes the fields. A text that does not apply is empty."""
+    """A current fault that needs a person, with its culprit and the commands that cure it.
+
+    `documents.CurrentProblem` describes the fields. A text that does not apply is empty.
+    """
 
     kind: ProblemKind
     summary: str
@@ -60,12 +63,12 @@ class Problem:
     since: datetime | None = None
     runs: int = 0
     checks: Mapping[str, Severity] = field(default_factory=dict)
-    """The released checks of `oah doctor` that report it, the main one first. Without any, the kind is a warning."""
+    """The checks under which `oah doctor` reports the problem, with their severity. The main one comes first."""
     held: HeldRuns | None = None
 
     @property
     def named_checks(self) -> Mapping[str, Severity]:
-        """The checks, or else the kind."""
+        """The problem's checks with their severity. A problem without any is a warning under the name of its kind."""
         return self.checks or {self.kind.value: Severity.WARNING}
 
     @property

@@ -8,7 +8,10 @@ from dataclasses import dataclass, field
 QUERY_VARIABLE = "OAH_PROVIDER_QUERY"
 HEADERS_VARIABLE = "OAH_PROVIDER_HEADERS"
 MODEL_VARIABLE = "OAH_PROVIDER_MODEL"
-"""These three serve a program that has no variable of its own for a query string, headers or a default model."""
+"""Names the default model, for a program that has no variable of its own for that.
+
+The two variables above do the same for a query string and for headers.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -143,9 +143,9 @@ class Hold:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Approval:
-    """The automatic work that may publish all files of a change's session, as of a run.
+    """Which automatic runs may publish all files of a change's session, as the run `run_id` has left them.
 
-    Only the schedule continues its own unfinished turn.
+    With the scope `schedule`, only the change's schedule may, because it continues its own unfinished turn.
     """
 
     run_id: str

@@ -55,7 +55,10 @@ class HookSubject:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwedHooks:
-    """The end of a sleeping run, which had no worker to call its hooks. A deadline gives no `stop_reason`."""
+    """The facts for the final hook calls of a run that ended in its sleep, when it had no worker to make them.
+
+    `stop_reason` is None if the run's deadline ended it.
+    """
 
     subject: HookSubject
     status: RunStatus

@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Any
 
 MAX_QUESTION_CHARACTERS = 200_000
-"""A longer request counts as incomplete."""
+"""The longest text of a question. A longer permission request counts as incomplete."""
 _YES = (
     *("yes", "allow", "allow once", "approve", "proceed", "yes, proceed", "yes, allow once", "accept", "y", "ok"),
     *("yes, i accept", "yes, manually approve edits", "use this mcp server", "trust all and continue"),

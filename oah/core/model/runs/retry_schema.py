@@ -36,9 +36,9 @@ class RetryTable(Schema):
     """Options for [retries](../reference/retries.md)."""
 
     max_retries: int | None = Field(default=None, ge=0, le=MAX_RETRIES, description=f"0 to {MAX_RETRIES}")
-    """Most retries."""
+    """Maximum number of retries."""
     initial_seconds: _Delay = None
-    """First delay."""
+    """Delay before the first retry."""
     factor: float | None = Field(default=None, ge=1, le=1_000, description="1 to 1000")
     """Multiplier for each further delay."""
     max_seconds: _Delay = None

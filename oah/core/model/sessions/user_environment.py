@@ -12,7 +12,10 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Literal
 
 EnvironmentMode = Literal["clean", "automatic", "user"]
-"""`automatic` means `user`, unless `CI` is set or the session has a host list or a bound key."""
+"""Whether an agent gets its user's home and variables (`user`) or not (`clean`).
+
+`automatic` means `user`, unless `CI` is set or the session has a host list or a bound key.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

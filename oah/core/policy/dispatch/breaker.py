@@ -35,7 +35,7 @@ TRIAL_PATIENCE = timedelta(minutes=5)
 
 
 def add_failure(breaker: Breaker | None, failure: Failure, now: datetime, *, returns_run: bool) -> Breaker:
-    """Count a failure. `returns_run` is the result of `may_return`."""
+    """Count a failure and return the updated breaker, or a new one. `returns_run` is the result of `may_return`."""
     if breaker is None or not (breaker.is_open or now - breaker.failed_at < MEMORY):
         return Breaker(
             circuit=failure.circuit,
@@ -88,10 +88,11 @@ def extend_interval(interval: timedelta, max_delay: timedelta, *, is_free: bool)
 
 
 def is_disproved(breaker: Breaker, circuit: Circuit, started_at: datetime) -> bool:
-    """Return whether a successful attempt ends a breaker. An older one may have used the circuit before the fault.
+    """Return whether a successful attempt on `circuit`, which began at `started_at`, closes a breaker.
 
-    The session needs none of the breaker's traits. Its success shows that the outside system works, so the failed
-    sessions would gain nothing by waiting.
+    An attempt that began before the first failure does not count, because it may have used the circuit before the
+    fault. The session needs none of the breaker's traits. Its success shows that the outside system works, so the
+    failed sessions would gain nothing by waiting.
     """
     return is_in_scope(breaker, circuit) and started_at >= breaker.since
 
@@ -107,7 +108,7 @@ class PendingRun:
 def discount_unheld_time(
     runs: Iterable[PendingRun], first_held_at: datetime, released_at: datetime, now: datetime
 ) -> datetime:
-    """Return the start that a session's holds would have if they had lasted until now without a break.
+    """Return `first_held_at`, moved forward by the time since `released_at`, in which the session was not held.
 
     Only time in a hold counts towards the longest delay. Waits for a slot, a cap or a pause do not. Neither do holds
     that ended before the session's present runs arrived.
@@ -174,7 +175,7 @@ class TrialProgress(Enum):
     WORKING = auto()
     """Its agent has called a tool, so its clone or a model request has succeeded."""
     ENDED = auto()
-    """It gave no result for the breaker, and cannot start. For example, it was cancelled or paused."""
+    """The trial gave no result, and its session cannot start. For example, it was cancelled or paused."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -194,7 +195,7 @@ class Observation:
 
 
 def advance(breaker: Breaker, seen: Observation, now: datetime) -> Breaker | None:
-    """Close a breaker, which gives None, or start its next trial."""
+    """Return a breaker's next state, which may start another trial. Return None if the breaker closes."""
     state = breaker.state
     if seen.secret_changed_at is not None and seen.secret_changed_at > breaker.tried_at:
         return _try_secret(breaker, seen, seen.secret_changed_at, now)
@@ -206,7 +207,10 @@ def advance(breaker: Breaker, seen: Observation, now: datetime) -> Breaker | Non
 
 
 def _try_secret(breaker: Breaker, seen: Observation, changed_at: datetime, now: datetime) -> Breaker | None:
-    """Start one trial for a secret that was set. It may have the same value as before, as after a periodic sync."""
+    """Start one trial because the breaker's secret was set.
+
+    That does not close a breaker which holds sessions, because the value may be unchanged, as after a periodic sync.
+    """
     if seen.next_session is None or isinstance(breaker.state, Counting):
         return breaker if seen.has_unheld_session else None
     rearmed = replace(breaker, tried_at=changed_at, state=replace(breaker.state, interval=OPENING_INTERVAL))
@@ -214,7 +218,11 @@ def _try_secret(breaker: Breaker, seen: Observation, changed_at: datetime, now: 
 
 
 def _follow_trials(breaker: Breaker, state: Trying, seen: Observation, now: datetime) -> Breaker | None:
-    """A slow trial keeps its right to start, because in a full pool its successor would wait just as long."""
+    """Return the next state of a breaker whose trials are under way, or None if one of them closes it.
+
+    A slow trial is joined by another, but keeps its right to start. In a full pool, a replacement would wait just as
+    long.
+    """
     if TrialProgress.WORKING in seen.trials:
         return breaker if breaker.follows_work else None
     if TrialProgress.PENDING not in seen.trials:
@@ -229,7 +237,10 @@ def _follow_trials(breaker: Breaker, state: Trying, seen: Observation, now: date
 
 MAX_MOVES = 10
 MAX_SINGLE_USE_MOVES = 3
-"""Lower, because each move uses up a pod, and the next pod may have the same image."""
+"""How often a run may move between single-use workers.
+
+The limit is low because each move uses up a pod, and the next pod may have the same broken image.
+"""
 MIN_TIME_TO_MOVE = timedelta(minutes=1)
 _PASSING_PRESSURE = frozenset({"load", "memory"})
 

@@ -17,7 +17,10 @@ from oah.errors import InvalidRequest
 
 _MAX_NAMED_VARIABLES = 5
 _SESSION_TRAIT = "="
-"""Begins the trait with a session's ID. No variable has an empty name."""
+"""The prefix of the trait that holds a session's ID.
+
+Other traits have the form `NAME=DIGEST`, and no variable has an empty name.
+"""
 # If a profile does not declare its provider's variables, the session's secrets and these names stand for them.
 _ACCESS_NAME = re.compile(r"(KEY|TOKEN|BASE_URL|API_BASE|ENDPOINT)$")
 _KEY_NAME = re.compile(r"(API_KEY|AUTH_TOKEN)$")
@@ -75,12 +78,15 @@ def is_in_scope(breaker: Breaker, circuit: Circuit) -> bool:
 
 
 def covers(breaker: Breaker, circuit: Circuit) -> bool:
-    """Return whether a breaker's failures predict that of a session's circuit."""
+    """Return whether a breaker applies to a session with this circuit.
+
+    The session must be in the breaker's scope, and have every trait that the failed sessions share.
+    """
     return is_in_scope(breaker, circuit) and breaker.circuit.traits <= circuit.traits
 
 
 def find_sole_session(breaker: Breaker) -> str | None:
-    """Return the session of all of a breaker's failures, or None if several sessions have failed."""
+    """Return the ID of the one session that has caused all of a breaker's failures, or None if several have failed."""
     ids = (each.removeprefix(_SESSION_TRAIT) for each in breaker.circuit.traits if each.startswith(_SESSION_TRAIT))
     return next(ids, None)
 

@@ -11,7 +11,10 @@ from oah.core.model.providers.usage import Usage
 
 @dataclass(frozen=True, slots=True)
 class TurnPricer:
-    """`find_cost` returns a call's cost, if it is known. `configured` names the models that an administrator priced."""
+    """Computes a turn's cost from its model calls.
+
+    `find_cost` returns a call's cost, if it is known. `configured` names the models that an administrator priced.
+    """
 
     find_cost: Callable[[ModelCall], float | None]
     configured: Collection[str] = ()

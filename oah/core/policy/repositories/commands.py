@@ -112,7 +112,10 @@ def describe_ended_processes(output: str) -> list[str]:
 
 
 def _may_end_early(entries: Sequence[str]) -> bool:
-    """Return whether an entry may end the shell with success, and the last one does not, which would look the same."""
+    """Return whether an entry of a check may end the shell with success before the last entry has run.
+
+    The result is false if the last entry may exit with success too, because that would look the same.
+    """
     exits = [_EXIT_WITH_SUCCESS.search(each) is not None for each in entries]
     return any(exits) and not exits[-1]
 

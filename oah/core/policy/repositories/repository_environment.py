@@ -105,7 +105,10 @@ def _list_candidates(
 
 
 def _is_set(setting: Setting) -> bool:
-    """An empty text counts, so that a stored repository can turn the file's command off."""
+    """Return whether a setting has a value.
+
+    An empty text counts as one, so that a stored repository can turn the file's command off.
+    """
     return setting.value not in (None, (), [])
 
 

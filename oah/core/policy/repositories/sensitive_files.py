@@ -20,7 +20,7 @@ _AGENTS = (".agents", ".mcp.json", "AGENTS.md", "AGENTS.override.md")
 """The files that several programs read. Each profile adds its own."""
 _BUILT_IN = (*_CI, *_AGENTS, "CODEOWNERS", FILE_NAME, f"/{RULES_FILE}")
 _PARENTS = frozenset(each.partition("/")[0] for each in _CI if "/" in each)
-"""A link with such a name can lead to other files."""
+"""The top-level directories that hold CI files. A link with such a name can lead to other files."""
 WARNING = "the push changes sensitive files: "
 HELD = "publish_held"
 """The error of a run whose work waits for a writer."""
@@ -45,7 +45,11 @@ def select_sensitive(paths: Iterable[str], added: Sequence[str]) -> list[str]:
 
 
 def must_wait(commit: str, sensitive: Sequence[str], *, needs_release: bool, released: str | None) -> bool:
-    """Return whether a push needs a writer's command. A run with such a command may push only that commit."""
+    """Return whether the push of `commit` must wait until a writer releases it.
+
+    If the session `needs_release`, a commit with `sensitive` files waits. Once a writer has `released` one commit, the
+    run may push only that commit.
+    """
     return needs_release and commit != released and bool(sensitive or released)
 
 

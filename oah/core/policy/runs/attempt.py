@@ -43,7 +43,7 @@ class Done(Enum):
     DELEGATION = auto()
     CHECK = auto()
     ANSWER = auto()
-    """The check has found that a run from a forge changed nothing."""
+    """The run came from a forge and only answered: it changed no file and no commit."""
     DESCRIPTION = auto()
     PUBLICATION = auto()
 

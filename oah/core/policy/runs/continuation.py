@@ -50,7 +50,7 @@ def follows_manual_requeue(run: Run) -> bool:
 
 
 def is_asked_to_continue(run: Run) -> bool:
-    """Return whether that requeue has asked to continue the earlier turn."""
+    """Return whether a manual requeue has started this execution, and has asked it to continue the earlier turn."""
     return follows_manual_requeue(run) and CONTINUED_TURN in (run.recovery or {})
 
 

@@ -52,7 +52,7 @@ UNATTENDED_RETRIES = {
         "max_seconds": 300,
     },
 }
-"""Fields for the runs that nobody attends, with which they wait out an outage of about 25 minutes."""
+"""The retry fields of runs that no person follows. With them, a run waits out an outage of about 25 minutes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,7 +132,10 @@ def decide(view: View, rules: Rules, *, chance: float) -> Decision:
 
 
 def allow_pacing(rules: Rules, view: View) -> Rules:
-    """Return the rules for an attempt. One that waits for its turn to publish always gets another."""
+    """Return retry rules that allow one more attempt if this one ended only to wait for its turn to publish.
+
+    For any other attempt, `rules` is returned unchanged.
+    """
     if view.error_code != PUBLISH_PACED:
         return rules
     retries = max(rules.max_retries, view.failed_attempts + 1)

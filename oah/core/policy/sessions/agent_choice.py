@@ -27,7 +27,11 @@ def choose_agent(
 
 
 def list_awaited(programs: Iterable[Sequence[str]], served: Collection[str], pending: Collection[str]) -> list[str]:
-    """Return the profiles with a `pending` check that would be their program's best if they passed it."""
+    """Return the profiles whose `pending` check is worth waiting for before an agent is chosen.
+
+    Each would become its program's best available profile by passing. `programs` lists each program's profiles, best
+    first.
+    """
     best = (next((name for name in names if name in served or name in pending), None) for names in programs)
     return [name for name in best if name is not None and name not in served]
 

@@ -78,7 +78,10 @@ def _has_more_servers(spec: SessionSpec, session: Session, _: Rules) -> bool:
 
 
 def _has_other_secret(spec: SessionSpec, session: Session, _: Rules) -> bool:
-    """Further variables may come from the workspace's defaults, so only the requested ones count."""
+    """Return whether the session has a secret in a variable for which the request asks for another value.
+
+    Variables that the request omits do not count, because they may come from the workspace's defaults.
+    """
     requested = spec.environment
     return any(not isinstance(own, str) and own != requested.get(name, own) for name, own in session.env.items())
 
@@ -106,7 +109,10 @@ EXCESS_RIGHTS: Mapping[str, Callable[[SessionSpec, Session, Rules], bool]] = {
 
 
 def advise_rewind(error: RunError, session: Session) -> RunError:
-    """Name the call that takes a rejected prompt out of a key's conversation."""
+    """Add advice on rewinding to the error of a prompt that the provider has rejected.
+
+    Only a session with a key and without its own `cwd` can be rewound. Other errors are returned unchanged.
+    """
     if error.code not in _REJECTIONS or session.key is None or session.cwd is not None:
         return error
     advice = (
@@ -130,7 +136,10 @@ def list_unapplied_fields(spec: SessionSpec, session: Session) -> list[str]:
 
 
 def _is_met(requested: object, stored: object) -> bool:
-    """Compare two values. Defaults may have added entries to a stored mapping."""
+    """Return whether a stored value satisfies a requested one. None requests nothing.
+
+    A stored mapping may have further entries, which the workspace's defaults have added.
+    """
     if isinstance(requested, dict) and isinstance(stored, dict):
         return all(_is_met(value, stored.get(name)) for name, value in requested.items())
     return requested is None or requested == stored

@@ -13,11 +13,15 @@ from oah.core.policy.runs.auto_answer import Action, Rules
 from oah.errors import InvalidRequest
 
 STORED_LEVEL = "ask"
-"""The session's level, which applies whenever the user's settings do not."""
+"""The permission level stored for a session with `--permissions own`. It applies whenever the user's settings do not.
+"""
 
 
 def is_chosen(options: Mapping[str, Any]) -> bool:
-    """Return whether a session has `own`. Releases up to 0.6.0 keep the option when they change the level."""
+    """Return whether a session's options select `--permissions own`.
+
+    The stored level must match too, because releases up to 0.6.0 keep the option when they change the level.
+    """
     return bool(options.get(OWN_PERMISSIONS)) and options.get("permissions") == STORED_LEVEL
 
 
@@ -35,7 +39,7 @@ def plan_change(changes: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def remove_choice(options: SessionOptions) -> SessionOptions:
-    """Return the options without `own`, which no fork inherits."""
+    """Return the options without the choice of `--permissions own`, which a fork must not inherit."""
     return cast(SessionOptions, {name: value for name, value in options.items() if name != OWN_PERMISSIONS})
 
 
@@ -48,7 +52,7 @@ def is_users_run(own: OwnPermissions, session: Session, run: Run) -> bool:
 
 
 def find_obstacle(session: Session, rules: Rules, *, runs_as_user: bool) -> str | None:
-    """Return why the settings must not apply even to the user's own run."""
+    """Return why the user's own settings must not approve calls even in the user's own run, or None if they may."""
     if not runs_as_user:
         return "the agent has a clean environment"
     if any(rule.action is Action.DENY for rule in (*rules.workspace, *rules.profile)):

@@ -11,11 +11,14 @@ from oah.core.options import ProjectConfig, SessionOptions
 from oah.errors import Forbidden, InvalidRequest
 
 OPTION = "project_config"
-"""Also the name under which a profile lists its support."""
+"""The name of the session option. A profile lists its support under the same name."""
 
 
 def choose_source(options: SessionOptions, *, has_own_permissions: bool, is_distrusted: bool) -> ConfigSource:
-    """Return the source for one run. `is_distrusted` means that the user has marked the project so in the program."""
+    """Return where the project configuration for one run comes from.
+
+    `is_distrusted` means that the user has marked the project as untrusted in the agent program.
+    """
     requested = ConfigSource(options.get("project_config", ConfigSource.CHECKOUT))
     if has_own_permissions and not requested.ignores_checkout:
         return ConfigSource.PROGRAM
@@ -42,7 +45,10 @@ def require_source(agent: str, options: SessionOptions, supported: Collection[st
 
 
 def add_watch_default(options: SessionOptions, supported: Collection[str]) -> SessionOptions:
-    """Return the options of a watch's new session. An agent that cannot ignore the checkout keeps working as before."""
+    """Make a watch's new session take its configuration from the trusted branch, unless its options say otherwise.
+
+    The options stay unchanged for an agent that cannot ignore the checkout's configuration.
+    """
     return {"project_config": "trusted_branch", **options} if OPTION in supported else options
 
 

@@ -47,7 +47,10 @@ def apply_columns(session: Session, columns: Mapping[str, Any]) -> Session:
 
 
 def list_undone_settings(changed: Session, columns: Mapping[str, Any], later: Mapping[str, Any]) -> list[str]:
-    """Return the settings that an update has given to a session, and that a later update would change again."""
+    """Return the names of the settings that one update has set, and that a later update would change again.
+
+    `columns` is the first update, `changed` is the session after it, and `later` is the second update.
+    """
     after = apply_columns(changed, later)
     names = [name for name in columns.get("options", {}) if changed.options.get(name) != after.options.get(name)]
     return [*names, "env"] if "env" in columns and dict(changed.env) != dict(after.env) else names

@@ -28,7 +28,10 @@ class WithCommand:
 
 @dataclass(frozen=True, slots=True)
 class WhileUsed:
-    """The lifetime of a private server that stays. With `serves_all`, it also runs the work that no command follows."""
+    """The lifetime of a private server that outlasts its commands, until it has been unused for `idle`.
+
+    With `serves_all`, it also runs the work that no command follows.
+    """
 
     idle: timedelta = IDLE
     serves_all: bool = False
@@ -84,7 +87,7 @@ class Demand:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Serve:
-    """Serve the pools that have work, and keep the `warm` ones for a later prompt."""
+    """The decision to serve the `needed` pools, which have work, and to keep the `warm` ones for a later prompt."""
 
     needed: Set[str] = frozenset()
     warm: Set[str] = frozenset()
@@ -92,7 +95,7 @@ class Serve:
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """Stop the worker and the server."""
+    """The decision to stop the worker and the server."""
 
 
 def serves_all(lifetime: Lifetime) -> bool:

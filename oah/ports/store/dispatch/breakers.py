@@ -19,7 +19,10 @@ class BreakerStore(Protocol):
         ...
 
     def record_success(self, circuits: Sequence[Circuit], started_at: datetime) -> None:
-        """End the breakers that an attempt has disproved. Without one, this only reads."""
+        """Close the breakers of the circuits that an attempt has used successfully.
+
+        `started_at` is the attempt's start. If no breaker is affected, this writes nothing.
+        """
         ...
 
     def compare_workers(self, streak: Streak) -> Comparison:
@@ -35,7 +38,10 @@ class BreakerStore(Protocol):
         ...
 
     def advance_breakers(self, *, is_enabled: bool) -> None:
-        """Close the breakers whose fault has ended, and choose the due trials. Unless enabled, close all."""
+        """Close the breakers whose fault has ended, and choose the due trials.
+
+        If `is_enabled` is false, all breakers are closed.
+        """
         ...
 
     def lift_holds(self, *, limit: int) -> list[SessionId]:

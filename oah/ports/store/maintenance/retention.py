@@ -94,7 +94,7 @@ class RetentionStore(Protocol):
         ...
 
     def set_sharing(self, *, enabled: bool) -> None:
-        """Choose whether new sessions share that content."""
+        """Choose whether new sessions share their repository's content in the blob store."""
         ...
 
     def prune(

@@ -13,7 +13,10 @@ from oah.core.policy.storage.ownership import Deployment
 
 
 class SessionStorageStore(Protocol):
-    """Methods raise Unavailable. No connection is held while a caller consumes an iterator."""
+    """Finds the sessions that take up storage, and closes idle ones.
+
+    Methods raise Unavailable. No connection is held while a caller consumes an iterator.
+    """
 
     def read_deployment(self) -> Deployment:
         """Return the identity of the database."""

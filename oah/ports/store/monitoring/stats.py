@@ -33,7 +33,7 @@ class LaneRunCounts:
     waiting: int = 0
     """Runs waiting for an answer. They hold no slot."""
     hostless: int = 0
-    """Those of them that sleep and can wake on any host, so that they need no worker."""
+    """The waiting runs that sleep and can wake on any host, so that they need no worker."""
     owes_hooks: bool = False
     """Whether a run has ended in its sleep, and needs a worker for its hooks."""
 

@@ -65,7 +65,10 @@ def list_checkout_levels(root: str) -> list[str]:
 
 
 def find_in_subdirectories(root: str, name: str, limit: int) -> tuple[list[str], int]:
-    """Search up to `limit` directories, including linked ones. Return each file's real path, and their number."""
+    """Look for a file called `name` in up to `limit` directories below `root`, including linked ones.
+
+    Returns the real path of each such file, and the number of directories that were searched.
+    """
     directories = list(islice(_walk(root), limit))
     files = (os.path.join(each, name) for each in directories)
     return [os.path.realpath(each) for each in files if os.path.isfile(each)], len(directories)
@@ -166,7 +169,7 @@ def send_message(channel: socket.socket, value: object, *descriptors: int) -> No
 
 
 def read_message(descriptor: int) -> tuple[Any, Any]:
-    """Return the pair in a message's file, and close that file."""
+    """Return the two marshalled values in the in-memory file of a request or a reply, and close that file."""
     with open(descriptor, "rb") as file:
         file.seek(0)
         first, second = marshal.loads(file.read())

@@ -149,7 +149,10 @@ def find_mechanism(uid: int | None, gid: int | None) -> Mechanism | None:
 
 
 def remember_namespaces() -> None:
-    """Probe the sandbox once for all forks of this process. A fork repeats each probe that has failed here."""
+    """Probe the sandbox now, so that the forks of this process inherit the cached results.
+
+    A failed probe is not cached, so each fork repeats it.
+    """
     mechanism = find_mechanism(None, None)
     if mechanism in (None, "Landlock"):
         _works.cache_clear()

@@ -104,7 +104,11 @@ def _mount_rule(original: str, path: str, *, hidden: bool) -> None:
 
 
 def _mount_root(root: str, data: str, gathered: list[str]) -> None:
-    """Mount the root twice. The directories are mount points in the covered copy, so they cannot be renamed."""
+    """Mount a session's root over the data directory, so that its `gathered` directories cannot be renamed.
+
+    The root is mounted twice. Those directories are mount points in the lower copy, which forbids renaming them. The
+    program sees the upper copy, which is a single mount.
+    """
     _mount(root, data, _MS_BIND)
     fixed: set[str] = set()
     for path in gathered:

@@ -17,7 +17,11 @@ _BACKLOG = 1024
 
 
 def enter(ports: list[int], parent: int) -> None:
-    """Leave only a new loopback interface. This needs the capabilities of a new user namespace. Raises OSError."""
+    """Move this process into a network namespace that has only a loopback interface.
+
+    A socket listens there on each of the `ports`, and is sent over the socket `parent`. This needs the capabilities of
+    a new user namespace. Raises OSError.
+    """
     call("unshare", _CLONE_NEWNET)
     if not ports:
         return
