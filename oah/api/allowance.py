@@ -25,7 +25,10 @@ RETRY_AFTER = timedelta(seconds=2)
 POLLS_PER_WORKSPACE = 4
 """How many of a workspace's waits query the database at once. The others queue without a thread or a connection."""
 LISTS_PER_WORKSPACE = 2
-"""The same for its lists of sessions and runs, while other workspaces are active. A search can read every row."""
+"""How many of a workspace's lists of sessions and runs query the database at once.
+
+The limit applies while other workspaces are active. It exists because a search can read every row.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -144,7 +144,10 @@ def _body_type(request: Request, error: RequestValidationError) -> object:
 
 
 def _drop_tracebacks(error: BaseException | None) -> None:
-    """Free the parsed body now. Frames refer to it and to the error, and such a cycle lasts until a full collection."""
+    """Remove the tracebacks of an error and of the errors in its context, to free the parsed request body at once.
+
+    The frames refer to the body and to the error. Such a cycle lasts until a full garbage collection.
+    """
     while error is not None:
         error.__traceback__ = None
         error = error.__context__

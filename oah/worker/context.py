@@ -243,7 +243,7 @@ class WorkerContext:
     has_private_networks: bool = False
     """Whether the sandbox can give a program a network of its own."""
     protection: Protection | None = None
-    """None if the host was not probed."""
+    """The result of the worker's startup probes. None if the host was not probed."""
     single_dispatch_loop: bool
     """Whether the claimer and settler share a thread. Used for SQLite, which allows one writer."""
     address: Callable[[], str | None]
@@ -272,7 +272,7 @@ class WorkerContext:
     place: str | None = None
     """Identifies this host's home storage. None disables host affinity."""
     sole_session: SoleSession | None = None
-    """None for a shared worker."""
+    """Tracks the stage of a single-use worker. None for a shared worker."""
     served_pools: ServedPools | None = None
     """The pools that a session worker serves in place of `pool`."""
 

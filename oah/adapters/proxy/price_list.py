@@ -24,7 +24,10 @@ _BEDROCK_MODEL = re.compile(r"[a-z-]+\.[a-z]")
 
 
 class PriceList:
-    """Thread-safe. A call's `models` are the requested name, and then the name in the response."""
+    """Finds the cost of a model call. It is thread-safe.
+
+    The `models` argument of each method lists the requested model's name, and then the name in the response.
+    """
 
     def __init__(self, configured: ModelPrices | None = None) -> None:
         self._configured = configured or {}

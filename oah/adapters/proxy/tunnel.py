@@ -34,7 +34,10 @@ class _RefusedAddress(OSError):
 
 
 class Tunnels:
-    """Methods raise OSError or `h11.ProtocolError`. `proxies` holds the worker's proxy variables by scheme."""
+    """Connects an agent to other hosts and relays the traffic.
+
+    Methods raise OSError or `h11.ProtocolError`. `proxies` holds the worker's proxy variables by scheme.
+    """
 
     def __init__(self, proxies: Mapping[str, str], tls: ssl.SSLContext) -> None:
         self._proxies = dict(proxies)

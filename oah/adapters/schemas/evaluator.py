@@ -123,7 +123,10 @@ def _digest(job: bytes) -> bytes:
 
 
 def _run_process(job: bytes, cpu_seconds: int) -> Findings | None:
-    """Return None if the job exceeds a limit. Raises `Unavailable`."""
+    """Evaluate a job in a new process. Return None if the job exceeds its CPU or memory limit.
+
+    Raises `Unavailable` if the process cannot start, times out or fails for another reason.
+    """
     paths = map(os.path.abspath, (_find_root(), *filter(None, sys.path)))
     try:
         done = subprocess.run(

@@ -11,7 +11,7 @@ ChangeKind = Literal["added", "deleted", "renamed", "modified"]
 _START = b"diff --git "
 _CONTEXT_LINES = 3
 _MAX_LINE_PAIRS = 1_000_000
-"""The time that difflib needs grows at least with the product of the lengths."""
+"""The largest product of two texts' line counts that difflib is given. Its time grows at least with that product."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,7 +34,7 @@ class FilePatch:
 
     @property
     def source_id(self) -> str:
-        """The same for the old content."""
+        """The ID of the old content, which git may have shortened. Empty if the content does not change."""
         match = re.search(rb"\nindex (\w+)\.\.", self.text.partition(b"\n@@ ")[0])
         return match[1].decode() if match else ""
 

@@ -81,7 +81,11 @@ def _find_error(validator: jsonschema_rs.Validator, value: Any) -> str | None:
 
 
 def _find_value(reply: str) -> Any:
-    """Take only JSON that is set apart. Within a sentence, it may be an example in a report of failure."""
+    """Return the JSON value in an agent's reply, or raise ValueError.
+
+    The value must be the whole reply, its last code block, or the end of the reply from the start of a line. JSON
+    within a sentence is ignored, because it may be an example in a report of failure.
+    """
     blocks = f"\n{reply}".split("\n```")
     fenced = blocks[-2].partition("\n")[2] if len(blocks) > 2 else ""
     starts = [index for opening in ("\n{", "\n[") if (index := reply.find(opening)) >= 0]

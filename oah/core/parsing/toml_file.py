@@ -151,7 +151,10 @@ def _read_key(text: str) -> str:
 
 
 def _refuse_long_keys(name: str, text: str, max_parts: int) -> None:
-    """The parser's time and memory grow with the square of a key's length."""
+    """Raise `InvalidRequest` if a dotted key has more than `max_parts` parts.
+
+    The TOML parser's time and memory grow with the square of a key's length.
+    """
     if found := re.search(rf"(?:\.[\w \t-]*+){{{max_parts}}}", _mask_texts(text)):
         number = text.count("\n", 0, found.start()) + 1
         problem = f"a key has more than {max_parts} parts"

@@ -30,7 +30,10 @@ _POD_RETRY_SECONDS = 600
 
 
 class SpareKeeper:
-    """One loop calls it, and `wake` wakes that loop. Slot threads call `admit`, `claim` and `require_gone`."""
+    """Builds and deletes a worker's spare directories.
+
+    One loop drives the keeper, and `wake` wakes that loop. Slot threads call `admit`, `claim` and `require_gone`.
+    """
 
     def __init__(
         self,

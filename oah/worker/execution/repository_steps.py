@@ -386,7 +386,10 @@ class AttemptRepository:
 
     @property
     def _can_fix(self) -> bool:
-        """An agent that takes no messages would execute the prompt."""
+        """Whether the agent can be asked to fix a failure.
+
+        An agent that takes no messages would execute the request as a command. A run that only publishes has no turns.
+        """
         return self._profile.takes_messages and not self.only_publishes
 
     def _ask_to_fix(self, error: AgentError) -> Refused:

@@ -24,11 +24,11 @@ from oah.files.confined import ConfinedFile
 from oah.ports.agent import AgentSpec
 
 _LIST = ".oah-links"
-"""Names the links of the last start, so that the next start or a fork can remove them."""
+"""The file that lists the links which the last start made, so that the next start or a fork can remove them."""
 _OWN_RULES = "rules/oah-own.rules"
 _PROJECT_RULES = "rules/oah-project.rules"
 _KEPT = ".oah-kept"
-"""Holds the session's own files while lent ones have their names."""
+"""The directory that holds the session's own files while the user's files take their place."""
 _LENT = "lent"
 _MAX_FILE_BYTES = 4 << 20
 _SHELL_STATE = ("shell_snapshots", "shell-snapshots")
@@ -137,7 +137,10 @@ def remove_own_rules(spec: AgentSpec, layout: SettingsLayout) -> None:
 
 
 def _take_list(file: ConfinedFile) -> list[str]:
-    """Remove the list and return its names. The agent can write to it, so no name may leave the directory."""
+    """Delete the file that lists the links, and return the links' names.
+
+    The agent can write to this file, so names that lead out of the directory are left out.
+    """
     try:
         with file.open() as opened:
             names = os.fsdecode(opened.read(_MAX_LIST_BYTES)).split("\0")

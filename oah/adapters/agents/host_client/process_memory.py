@@ -44,7 +44,10 @@ def read_share(pid: int) -> int:
 
 
 def _open_as_owner(pid: int, name: str) -> int:
-    """Containers usually lack CAP_SYS_PTRACE, without which even root cannot inspect another user's process."""
+    """Open the file `name` of a process in /proc. If root is refused, try again as the process's user.
+
+    Containers usually lack CAP_SYS_PTRACE, without which even root cannot inspect another user's process.
+    """
     path = f"/proc/{pid}/{name}"
     try:
         return os.open(path, os.O_RDONLY)

@@ -57,13 +57,13 @@ _UPLOAD_THREADS = 3
 _GIT_INDEX = ".git/index"
 """Every commit rewrites this file, which can fill a pack. It is never dropped, so it is no reason to measure."""
 _NEVER_COPIED = (_GIT_INDEX, ".git/objects/")
-"""Git writes these paths itself, so searching the other files for their content would be in vain."""
+"""Paths that git writes itself. Their content is never a copy of another file, so no original is searched for."""
 _ENTRY_BYTES = 2048
 """Counted against the limit for each entry, which bounds their number."""
 _MAX_UNMATCHED_BYTES = 128 * 1024
 _MAX_LISTED_PATHS = 100
 _MAX_MTIME_NS = 2**33 * 10**9
-"""Some file systems store timestamps that others cannot restore."""
+"""The latest modification time that a snapshot records. Some file systems store times that others cannot restore."""
 _Position = list[tuple[bool, str]]
 
 

@@ -131,9 +131,9 @@ class WorkerReport:
     suspects: int = 0
     """Suspect runs on the worker. While it has one, it accepts no other."""
     protection: Protection | None = None
-    """None for releases before 0.5.0."""
+    """The result of the worker's startup probes. Workers of releases before 0.5.0 do not report it."""
     use: WorkerUse | None = None
-    """None for a shared worker."""
+    """The stage of a single-use worker. None for a shared worker."""
     pools: tuple[str, ...] | None = None
     """All the pools of a session worker, whose `pool` is only the first. None for any other worker."""
     faults: Mapping[str, WorkerFault] = field(default_factory=dict)

@@ -46,7 +46,10 @@ COSTS: Mapping[Hold, Mapping[Resource, int]] = {
     Hold.WORKER_CALL: {Resource.DESCRIPTORS: 2, Resource.THREADS: 1},
     Hold.FORGE_CALL: {Resource.DESCRIPTORS: 2, Resource.THREADS: 1},
 }
-"""A second descriptor is for a file, or for the connection to a worker or a forge."""
+"""The resources that each kind of open request takes.
+
+A second descriptor is for a file, or for the connection to a worker or a forge.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,7 +66,10 @@ class OpenBreaker:
 
     @property
     def is_problem(self) -> bool:
-        """Whether it needs a person. One session's failures do only while they delay its other runs."""
+        """Whether the open breaker needs a person's attention.
+
+        A breaker that covers only one session needs it only while it delays other runs of that session.
+        """
         return self.held is not None or find_sole_session(self.breaker) is None
 
 
@@ -129,7 +132,10 @@ class Backlog:
 
     @property
     def is_flood(self) -> bool:
-        """Whether it takes most of the queue that it shares with other workspaces. A cap makes that intended."""
+        """Whether the workspace takes most of a queue that it shares with other workspaces.
+
+        The backlog of a workspace with a cap is intended, so it is never a flood.
+        """
         return self.has_neighbours and not self.is_capped and self.runs >= max(MIN_FLOOD, _FLOOD_SHARE * self.total)
 
 

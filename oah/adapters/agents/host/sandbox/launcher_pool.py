@@ -77,7 +77,7 @@ def _recode(text: str) -> str:
 
 
 class LauncherPool:
-    """Thread-safe. Each running command has a launcher to itself."""
+    """A thread-safe pool of reusable launcher processes. Each running command has a launcher to itself."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
