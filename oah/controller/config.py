@@ -69,7 +69,7 @@ class ControllerConfig:
 
     @property
     def placement(self) -> placement.Rules:
-        """Parameters for the session placement policy."""
+        """Parameters of the policy that repairs the state of each session in the broker."""
         return placement.Rules(self.lease)
 
 

@@ -105,7 +105,7 @@ class RepositoryOptions(RepositoryFields):
 
 
 class PublishOptions(TypedDict):
-    """How to publish at the end of a run."""
+    """How to push the session's branch, and open its pull request, at the end of a run."""
 
     pull_request: NotRequired[Annotated[bool, "Whether to open or update a pull request."]]
     title: NotRequired[Annotated[str, "Subject of the commit and title of the pull request."]]

@@ -40,7 +40,7 @@ def exchange_app_key(repository: GitRepository, forge: Forge, name: str, value: 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RepositoryTools:
-    """Implements `AttemptTools`, which describes the methods."""
+    """Gives the repository workflow one attempt's agent, commands and reporting. It implements `AttemptTools`."""
 
     repository: GitRepository
     adapters: RepositoryAdapters

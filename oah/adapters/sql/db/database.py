@@ -21,7 +21,7 @@ from oah.errors import InDoubt
 
 
 class RunSignal(NamedTuple):
-    """Stop request and activity status of an active run."""
+    """Whether an active run has been asked to stop, and how long it has reported no activity."""
 
     session: str
     run: str

@@ -379,7 +379,7 @@ def _close_session(client: Client, session: documents.Session, service: Service 
 def _follow_or_cancel(
     client: Client, run_id: str, follower: RunFollower | LeadFollower, *, after: int | None = None
 ) -> bool:
-    """Follow the run to its end, and return whether the user interrupted it."""
+    """Follow the run to its end, or cancel it on Ctrl-C. Return whether the user pressed Ctrl-C."""
     from oah.client.patience import waiting_for
 
     with report_waiting(client, run_id, queued_only=True), contextlib.suppress(KeyboardInterrupt), waiting_for(run_id):
