@@ -18,7 +18,7 @@ _APPLY = ("apply", "--whitespace=nowarn")
 _STAGE = ("update-index", "--add", "--remove", "-z", "--stdin")
 
 
-def apply_patch(patch: bytes, directory: Path, session_id: str) -> list[str]:
+def apply_patch(patch: bytes, directory: Path, session_id: str, *, child_base: bytes | None = None) -> list[str]:
     """Merge a patch into the working tree around `directory`, and return the files that have conflicts.
 
     Uncommitted edits and renames take part in the merge, and the index stays as it is. Raises Conflict, with no file
@@ -26,6 +26,9 @@ def apply_patch(patch: bytes, directory: Path, session_id: str) -> list[str]:
 
     The patch is the session's whole change, so it would conflict with its own earlier version. The effect of each call
     is therefore recorded, and the next call first takes back the files in which it is still intact.
+
+    `child_base` is the pack with the files from which the change of a lead's child starts. Such a base moves with each
+    task and then includes the applied work, so a file is taken back only if its patch starts from the same content.
     """
     located = run_git(directory, "rev-parse", "--show-toplevel", "--absolute-git-dir")
     if located.returncode:
@@ -33,9 +36,15 @@ def apply_patch(patch: bytes, directory: Path, session_id: str) -> list[str]:
     top, git_dir = map(Path, os.fsdecode(located.stdout).splitlines())
     record = git_dir / "oah-applied" / f"{session_id}.patch"
     earlier = split_patch(record.read_bytes()) if record.exists() else []
+    given = split_patch(patch)
+    sources = {each.path: each.source_id for each in given}
+    if child_base is not None:
+        run_git(top, "unpack-objects", "-q", stdin=child_base)
+        known = record.with_suffix(".sources")
+        unmoved = dict(sources.items() & json.loads(known.read_bytes()).items()) if known.exists() else {}
+        earlier = [each for each in earlier if each.path in unmoved]
     undone = [each for each in earlier if not run_git(top, *_APPLY, "--reverse", stdin=each.text).returncode]
     try:
-        given = split_patch(patch)
         files = [_locate(each, top, git_dir) for each in given]
         paths = _list_paths(files)
         before = _write_tree(top, paths)
@@ -49,6 +58,8 @@ def apply_patch(patch: bytes, directory: Path, session_id: str) -> list[str]:
     merged = zip(given, files, strict=True)
     applied = {each.path: each.result_id for each, moved in merged if not (each.binary and moved.path in conflicts)}
     record.with_suffix(".json").write_text(json.dumps(applied), encoding="ascii")
+    if child_base is not None:
+        record.with_suffix(".sources").write_text(json.dumps(sources), encoding="ascii")
     return conflicts
 
 

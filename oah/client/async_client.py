@@ -111,6 +111,7 @@ class AsyncClient:
     try_review = awaitable(Client.try_review)
     watches = awaitable(Client.watches)
     session_diff = awaitable(Client.session_diff)
+    session_diff_base = awaitable(Client.session_diff_base)
     publish = awaitable(Client.publish)
     start_change = awaitable(Client.start_change)
     changes = awaitable(Client.changes)

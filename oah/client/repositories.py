@@ -179,6 +179,20 @@ class RepositoryCalls(ClientBase):
         """
         return self._api.call("GET", f"/v1/sessions/{quote_id(session_id)}/diff").content
 
+    def session_diff_base(self, session_id: Ref) -> bytes:
+        """Get the lead's files from which its child's change starts. This needs the `run` scope.
+
+        Args:
+            session_id: ID of a lead's child.
+
+        Returns:
+            A pack for `git unpack-objects`, or nothing if none is stored. `git apply --3way` needs its objects.
+
+        Raises:
+            NotFound: With code `no_diff` if the session is not a lead's child.
+        """
+        return self._api.call("GET", f"/v1/sessions/{quote_id(session_id)}/diff/base").content
+
     def publish(
         self,
         session_id: Ref,

@@ -17,23 +17,30 @@ from oah.adapters.homes.workdir.agent_user import AgentUser
 
 PARTIAL_COPY = ".git/oah-partial"
 """The place of a copy until it is complete."""
+_PACKAGES = ("~/*/site-packages/*",)
+"""Installers record a project's path beside the packages, and not in them."""
 _TIMEOUT = timedelta(minutes=10)
 _COPY = r"""
 source=$1 room=$2 partial=$3; shift 3
 mkdir -p .git/info && touch .git/info/exclude && { grep -vxFf .git/info/exclude || :; } > .git/oah-exclude &&
     { echo; cat .git/oah-exclude; } >> .git/info/exclude && rm .git/oah-exclude || exit
+fits() {
+    size=$(du -sk -- "$1" | cut -f1)
+    [ -n "$size" ] && [ "$size" -le "$room" ] && room=$((room - size))
+}
 copy() {
     from=$source/$1 parent=$(dirname "./$1")
     # A link to a directory elsewhere, or another worktree, would lead the child back to the user's files.
     case $(realpath -m -- "$from") in "$source"/*) ;; *) [ ! -d "$from" ] || return 1;; esac
     [ ! -f "$from/.git" ] && [ "$(realpath -m -- "$parent")" = "$(realpath -ms -- "$(pwd -P)/$parent")" ] || return 1
-    size=$(du -sk -- "$from" | cut -f1)
-    [ -n "$size" ] && [ "$size" -le "$room" ] && room=$((room - size)) && mkdir -p -- "$parent" || return 1
     if [ -e "$1" ] || [ -L "$1" ]; then
-        cp -aTu --reflink=auto --remove-destination -- "$from" "$1"
-    else
-        rm -rf "$partial" && cp -aT --reflink=auto -- "$from" "$partial" && mv -T -- "$partial" "$1"
+        fits "$from" && cp -aTu --reflink=auto --remove-destination -- "$from" "$1"
+        return
     fi
+    mkdir -p -- "$parent" && rm -rf "$partial" || return 1
+    cp -aT --reflink=auto -- "$from" "$partial" &
+    fits "$from" || { kill $!; wait $!; return 1; }
+    wait $! && mv -T -- "$partial" "$1"
 }
 for path; do copy "$path" || printf '%s\n' "$path"; done
 rm -rf "$partial"
@@ -53,7 +60,7 @@ def copy_ignored(
     if done.returncode:
         raise OSError(f"cannot copy the ignored files: {done.stderr.decode(errors='replace').strip()[-300:]}")
     try:
-        relocate_references(target, {str(source): str(target)}, user, only=paths)
+        relocate_references(target, {str(source): str(target)}, user, only=paths, unsearched=_PACKAGES)
     except TreeTooLarge as error:
         raise OSError(f"cannot adapt the ignored files: {error}") from error
     return done.stdout.decode(errors="replace").splitlines()

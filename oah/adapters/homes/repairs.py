@@ -33,11 +33,18 @@ def remove_git_locks(directory: Path) -> None:
             os.unlink(entry.name, dir_fd=entry.parent)
 
 
-def relocate_references(root: Path, moves: Mapping[str, str], user: AgentUser, *, only: Sequence[str] = ("",)) -> None:
+def relocate_references(
+    root: Path,
+    moves: Mapping[str, str],
+    user: AgentUser,
+    *,
+    only: Sequence[str] = ("",),
+    unsearched: Sequence[str] = (),
+) -> None:
     """Point links, nested git worktrees and Python environments in a restored directory at the session's new paths.
 
     Otherwise those of a fork would lead to its source's files. No agent can reach `root` yet. `only` limits the change
-    to some paths below it.
+    to some paths below it, and `unsearched` has the patterns of directories not to enter.
     """
     paths = {os.fsencode(old): os.fsencode(new) for old, new in moves.items() if old != new}
     if not paths:
@@ -46,7 +53,8 @@ def relocate_references(root: Path, moves: Mapping[str, str], user: AgentUser, *
     old_paths = re.compile(rb"(?:%b)(?![\w-])" % b"|".join(map(re.escape, sorted(paths, key=len, reverse=True))))
     relocated = partial(old_paths.sub, lambda match: paths[match[0]])
     starts = tuple(each and f"{each}/" for each in only)
-    for entry in (each for each in walk(root, names=("node_modules",)) if f"{each.path}/".startswith(starts)):
+    entries = walk(root, names=("node_modules", *unsearched))
+    for entry in (each for each in entries if f"{each.path}/".startswith(starts)):
         with contextlib.suppress(PermissionError):  # write-protected entries stay as they are
             if stat.S_ISLNK(entry.status.st_mode):
                 path = root / entry.path

@@ -17,11 +17,12 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.parsing.patch import split_patch
-from oah.services.runs.diffs import read_diff, read_session_diff
+from oah.services.runs.diffs import read_child_base, read_diff, read_session_diff
 
 router = APIRouter(prefix="/v1")
 
 PATCH = "text/x-diff"
+PACK = "application/octet-stream"
 _MAX_INLINE_FILES = 20
 _MAX_INLINE_BYTES = 16_000
 OnlyPath = Annotated[str | None, Query(description="Return only this file's part of the patch.")]
@@ -56,6 +57,17 @@ def get_session_diff(session_id: PathId, state: ApiStateDep, caller: Caller, pat
 def list_session_changes(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """List the files that a session changed since its base commit."""
     return page_response(_file_documents(_read_session_patch(state, caller, session_id)))
+
+
+@router.get("/sessions/{session_id}/diff/base", tags=["sessions"], **returns_media(PACK), **needs_scope(Scope.READ))
+def get_session_diff_base(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """Get the lead's files from which its child's change starts, as a git pack.
+
+    They may be uncommitted, so a three-way merge needs them. They are not masked, and therefore need the `run` scope.
+    """
+    session, context = get_visible_session(state, caller, session_id), state.context
+    pack = read_child_base(session, context.store.delegation, context.blobs, with_secrets=caller.has_scope(Scope.RUN))
+    return Response(pack, media_type=PACK)
 
 
 def _read_run_patch(state: ApiState, caller: Principal, run_id: str) -> bytes:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
+from oah.core.model.sessions.delegation import read_delegated
 from oah.core.model.sessions.session import Session
+from oah.core.policy.delegation.workplace import find_base
 from oah.errors import Conflict, Forbidden, NotFound
 from oah.ports.blobs import Blobs
+from oah.ports.store.delegation import DelegationStore
 from oah.ports.store.repositories import RepositoryStore
 
 
@@ -35,6 +38,23 @@ def read_session_diff(session: Session, store: RepositoryStore, blobs: Blobs, *,
         reason = "no finished run has captured it" if has_base else "it has neither a repository nor a worktree"
         raise NotFound(f"session {session.id} has no diff: {reason}", code="no_diff")
     return _read_patch(f"session {session.id}", diff, blobs, with_secrets=with_secrets)
+
+
+def read_child_base(session: Session, store: DelegationStore, blobs: Blobs, *, with_secrets: bool) -> bytes:
+    """Return the git pack with the files from which a child's change starts. It is empty if none is stored.
+
+    Raises:
+        NotFound: `no_diff`, if the session is not a lead's child.
+        Forbidden: `diff_contains_secret`, unless `with_secrets` is set.
+    """
+    if (delegated := read_delegated(session)) is None:
+        raise NotFound(f"session {session.id} is not a lead's child, so its base is a commit", code="no_diff")
+    if not with_secrets:
+        message = f"the base of session {session.id} may contain a secret"
+        raise Forbidden(message, code="diff_contains_secret", hint="use a key with the run scope")
+    children = store.list_children(session.workspace_id, delegated["lead"], name=delegated["name"])
+    base = next(map(find_base, children), None)
+    return (blobs.get(base["blob"]) if base else None) or b""
 
 
 def _read_patch(owner: str, diff: DiffSummary, blobs: Blobs, *, with_secrets: bool) -> bytes:

@@ -9,7 +9,7 @@ from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.client import Client as OahClient
 from oah.core.model.sessions.delegation import MAX_MESSAGES
 from oah.core.policy.delegation.texts import TIME_IS_UP
-from oah.errors import Forbidden
+from oah.errors import Forbidden, NotFound
 from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
 from oah.services.runs.cancel import CancelChildren
 from tests.support import eventually
@@ -251,6 +251,11 @@ def test_ignored_files_reach_the_child_but_not_the_blob_store(site):
     child = lead.delegate()
     child.end(script="grep -q secret my.env; touch LICENSE a.lock free report.env")
     assert "git ignores these new files of the child" in lead("wait")
+    assert site.client.session_diff_base("ses_2").startswith(b"PACK")
+    with OahClient(site.command_env["OAH_API_URL"], site.client.create_key("r", scopes=["read"])["secret"]) as reader:
+        for session, error in (("ses_2", Forbidden), (site.session, NotFound)):
+            with pytest.raises(error):
+                reader.session_diff_base(session)
     saved = BlobSnapshots(site.resources.blobs, 0).open(site.store.sessions.get_session("ses_2", None))
     assert {"my.env", "free"} & {each.name for each in saved.entries("")} == {"free"}
     assert [line.rpartition(": ")[2] for line in lead("apply", name="parser").splitlines()] == [

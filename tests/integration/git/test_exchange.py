@@ -10,6 +10,8 @@ import pytest
 
 from oah.adapters.homes.ignored_files import copy_ignored
 from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.cli.local_checkout import apply_patch
+from oah.core.policy.delegation.workplace import find_base
 from tests.support.harnesses.file_exchange import Pair
 from tests.support.samples.git_repos import create_repository, git
 
@@ -123,6 +125,23 @@ def test_change_is_merged_from_its_own_base_if_the_next_task_never_ran(pair):
     pair.lead.shell("echo mine >> a")
     pair.offer()
     assert (pair.apply()["merged"], pair.lead.read("a")) == (["a", "ptr"], f"require ptr\n{TEXT}mine\n")
+
+
+def test_command_merges_from_the_same_base_and_keeps_the_work_of_earlier_tasks(pair):
+    def apply():
+        base = pair.blobs.get(find_base(pair.child)["blob"])
+        assert apply_patch(pair.blobs.get(pair.change.blob), pair.lead.cwd, "ses_kid", child_base=base) == []
+
+    pair.lead.shell("echo draft >> a")
+    pair.task(ADD_POINTER)
+    pair.lead.shell("sed -i 's/line 2/mine/' a")
+    apply()
+    pair.work("sed -i s/code/better/ ptr")
+    apply()
+    pair.task("echo fix >> a")
+    apply()
+    expected = f"require ptr\n{TEXT}draft\nfix\n".replace("line 2", "mine")
+    assert (pair.lead.read("a"), pair.lead.read("ptr")) == (expected, "better\n")
 
 
 def test_change_and_record_of_release_0_8_0_are_understood(pair):

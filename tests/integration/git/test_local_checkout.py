@@ -11,7 +11,7 @@ from oah.cli.commands.work import diffs
 from oah.cli.connection import Connection
 from oah.cli.local_checkout import apply_patch
 from oah.cli.local_worktree import LocalWorktree
-from oah.errors import Conflict
+from oah.errors import Conflict, NotFound
 from tests.support.samples.git_repos import create_repository, git
 
 
@@ -69,7 +69,9 @@ def test_conflict_keeps_both_versions(change, name):
 
 def connect(session, patch):
     """Return a connection to a server that has one idle session."""
-    client = Mock(session_diff=lambda _: patch, runs=lambda **_: [])
+    client = Mock(
+        session_diff=lambda _: patch, session_diff_base=Mock(side_effect=NotFound("no child")), runs=lambda **_: []
+    )
     client.session.return_value = session | {"title": None, "active_run_id": None, "queued_count": 0}
     return Connection(open_client=lambda *_: client, url="http://127.0.0.1:1")
 

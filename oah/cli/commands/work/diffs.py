@@ -16,7 +16,7 @@ from oah.cli.patch_output import format_patch, print_patch
 from oah.cli.task_choice import can_ask, choose_session, name_session, show_id
 from oah.cli.waiting import report_waiting
 from oah.core.parsing.patch import FilePatch, split_patch
-from oah.errors import Conflict, InvalidRequest, NotFound, OahError
+from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound, OahError
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -88,6 +88,16 @@ def apply(connection: Connection, /, session_id: str | None, more: tuple[str, ..
         _apply(connection, name, announces=bool(more))
 
 
+def _fetch_child_base(connection: Connection, session_id: str) -> bytes | None:
+    """Return the pack with the base of a lead's child, or None for another session. A read-only key gets no objects."""
+    try:
+        return connection.client.session_diff_base(session_id)
+    except Forbidden:
+        return b""
+    except NotFound:
+        return None
+
+
 def _apply(connection: Connection, name: str, *, announces: bool) -> None:
     from oah.cli.local_checkout import apply_patch
     from oah.cli.local_worktree import LocalWorktree
@@ -98,7 +108,7 @@ def _apply(connection: Connection, name: str, *, announces: bool) -> None:
         click.echo(f"applying session {name_session(session)}", err=True)
     session_id = session["id"]
     patch = _fetch_change(connection, session_id)
-    conflicts = apply_patch(patch, Path.cwd(), session_id)
+    conflicts = apply_patch(patch, Path.cwd(), session_id, child_base=_fetch_child_base(connection, session_id))
     if not (session.get("active_run_id") or session["queued_count"]):
         with suppress(OahError):  # Only the list of sessions depends on it, and a key may be read-only.
             metadata = {**session["metadata"], APPLIED: _get_last_run_id(session)}
