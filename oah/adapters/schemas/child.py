@@ -12,7 +12,6 @@ from oah.core.parsing.structured_output import evaluate
 
 def main(cpu_seconds: int, memory_bytes: int) -> None:
     """Evaluate the job. Past a limit, the process ends with SIGXCPU, SIGABRT or SIGSEGV."""
-    os.nice(10)
     _lower_limit(resource.RLIMIT_CORE, 0)
     _lower_limit(resource.RLIMIT_CPU, cpu_seconds)
     _lower_limit(resource.RLIMIT_AS, memory_bytes)

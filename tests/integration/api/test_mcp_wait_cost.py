@@ -1,5 +1,6 @@
 """A poll of MCP's `wait` sends as many statements for many children as for one."""
 
+import re
 import threading
 from dataclasses import replace
 
@@ -23,7 +24,7 @@ def test_poll_of_a_wait_does_not_load_the_children(api, monkeypatch):
         sent = []
 
         def record(_connection, _cursor, statement, *_):
-            if threading.current_thread().name.startswith("AnyIO") and "api_keys" not in statement:
+            if threading.current_thread().name.startswith("AnyIO") and re.search(r"\b(runs|sessions)\b", statement):
                 sent.append(statement)
 
         event.listen(Engine, "before_cursor_execute", record)

@@ -65,11 +65,16 @@ def test_invalid_schema_is_an_invalid_field(site, schema):
 
 
 def test_memory_is_limited(schemas, monkeypatch):
-    monkeypatch.setattr(evaluator, "MEMORY_BYTES", 80 * 2**20)
+    monkeypatch.setattr(evaluator, "MEMORY_BYTES", 160 * 2**20)
     monkeypatch.setattr(evaluator, "COMPILE_CPU_SECONDS", 100)
     schemas.check(TREE, "a")
-    with pytest.raises(InvalidRequest, match="80 MiB"):
+    with pytest.raises(InvalidRequest, match="160 MiB"):
         schemas.check(build_pattern_schema(), "a")
+
+
+def test_schema_that_refers_to_itself_is_evaluated(schemas):
+    schema = {"required": ["a"], "allOf": [{"$ref": "#"}]}
+    assert [bool(schemas.validate(schema, text).error) for text in ('{"a": 1}', "{}")] == [False, True]
 
 
 def test_failure_to_start_a_process_is_not_cached(schemas, monkeypatch):

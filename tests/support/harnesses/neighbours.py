@@ -6,6 +6,7 @@ Each case is a context manager that keeps one kind of load going. It yields once
 from __future__ import annotations
 
 import itertools
+import resource
 import socket
 import subprocess
 import sys
@@ -25,7 +26,6 @@ import psycopg
 from benchmarks.history import add_history
 from oah.cli.supervisor.process import ProcessStarter, spawn_child
 from oah.client import Client
-from oah.files import descriptors
 from oah.testing.fleet import Fleet
 from oah.testing.stand_in import install_stand_in
 from tests.support import eventually
@@ -216,11 +216,13 @@ def fill_with_waiting_runs(site: Neighbours) -> Iterator[None]:
 
 @contextmanager
 def hold_streams(site: Neighbours) -> Iterator[None]:
-    descriptors.raise_limit()
     url, path = httpx.URL(site.fleet.url), f"/v1/sessions/{site.open_heavy_session()}/events"
     request = f"GET {path} HTTP/1.1\r\nHost: {url.host}\r\nAuthorization: Bearer {site.heavy.key}\r\n\r\n".encode()
     statuses: Counter[bytes] = Counter()
     with ExitStack() as stack:
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2 * STREAMS), hard))
+        stack.callback(resource.setrlimit, resource.RLIMIT_NOFILE, (soft, hard))
         for _ in range(STREAMS):
             connection = stack.enter_context(socket.create_connection((url.host, url.port), timeout=PATIENCE))
             connection.sendall(request)
