@@ -24,6 +24,7 @@ BOUNDS = {
         core/policy/repositories/variables core/policy/repositories/dependencies
         core/policy/repositories/sensitive_files core/policy/repositories/repository_environment
         core/policy/delegation/merges core/policy/delegation/inheritance core/policy/sessions/path_rules
+        core/policy/delegation/workplace
         adapters/agents/drivers/settings_keys adapters/homes/snapshots/scan adapters/homes/repairs
     """,
     "The expression has at most 200 characters, and the search ends after 50 years.": "adapters/cron/times",
