@@ -74,8 +74,9 @@ class DirectoryBlobs:
     def keys(self, prefix: str = "") -> Iterator[str]:
         start = self._root / prefix.rpartition("/")[0] if prefix else self._root
         for directory, _, names in os.walk(start, onerror=_refuse_partial_listing if prefix else None):
+            parent = "".join(f"{part}/" for part in Path(directory).relative_to(self._root).parts)
             for name in names:
-                key = str(Path(directory, name).relative_to(self._root))
+                key = parent + name
                 if key.startswith(prefix) and not name.startswith("."):
                     yield key
 

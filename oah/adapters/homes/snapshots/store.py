@@ -268,6 +268,8 @@ class SnapshotStore(PackStore):
         self._spared_generation = max(map(blob_generation, kept), default=-1)
 
     def _list_collectable(self) -> set[str]:
+        if self._spared_generation < 0:
+            return set(self.keys)
         return {key for key in self.keys if blob_generation(key) > self._spared_generation}
 
     def list_expired(self, settled: str, window: timedelta) -> list[str]:

@@ -11,6 +11,7 @@ import re
 HOMES_ROOT = "homes/"
 RUN_ROOTS = ("recordings/", "outputs/")
 _CHECKPOINT_SUFFIX = ".checkpoint.snapshot"
+_GENERATION = re.compile(r"[sp]?(\d+)")
 
 
 def recording_key(run_id: str, attempt: int) -> str:
@@ -89,7 +90,7 @@ def snapshot_timestamp(key: str) -> int:
 
 def blob_generation(key: str) -> int:
     """Return the number of the save that wrote a snapshot, pack or tar archive."""
-    match = re.match(r"[sp]?(\d+)", key.rpartition("/")[2])
+    match = _GENERATION.match(key, key.rfind("/") + 1)
     return int(match[1]) if match else 0
 
 
