@@ -210,3 +210,16 @@ def test_variant_children_work_in_clones_on_two_workers(postgres_server, tmp_pat
         assert (run["error"], run["check"]["status"], run["session_diff"]["files"]) == (None, "passed", 6)
         assert {each["status"] for each in fleet.client.runs(parent=run["id"])} == {"completed"}
     assert_children_could_work(model)
+
+
+@pytest.mark.parametrize(("options", "cwd"), [(("--worktree", "."), ""), ((), "web")])
+def test_variant_clean_lead_in_a_worktree_or_a_subdirectory_has_a_clean_child(laptop, model, options, cwd):
+    commit(laptop, {"web/app": "code\n", ".gitignore": "deps\n"})
+    model.scripts = {
+        "Lead them.": ["echo installed-$((1 + 1)) > deps", give("a", "Look around."), WAIT],
+        "Look around.": [f"git log --format=%s; cat ./{cwd}/deps", "echo shell:${EXPORTED:-clean}"],
+    }
+    agents = ("--agent", CLAUDE, "--delegate-to", CODEX, "--environment", "clean")
+    laptop.env["EXPORTED"] = "exported-value"
+    laptop.exec(*agents, *options, "--permissions", "all", "Lead them.", cwd=cwd)
+    assert all(text in model.seen["Look around."] for text in ("The first commit", "installed-2", "shell:clean"))
