@@ -18,9 +18,9 @@ stage() {
     status=$?
   fi
   # A child's change starts at its lead's files, which may include some that git ignores and that no commit has.
-  start=
-  if [ -n "${OAH_START_REF:-}" ] && start=$(g rev-parse -q --verify "$OAH_START_REF"); then
-    g diff-index --cached -z --name-only --diff-filter=D "$start" | keep_existing |
+  lead_files=
+  if [ -n "${OAH_START_REF:-}" ] && lead_files=$(g rev-parse -q --verify "$OAH_START_REF"); then
+    g diff-index --cached -z --name-only --diff-filter=D "$lead_files" | keep_existing |
       g update-index --add -z --stdin 2>/dev/null || [ $status != 0 ] || status=1
   fi
   # In OAH's own clones and in worktrees, two kinds of file stay out unless the agent has staged them: a file from a
@@ -31,7 +31,7 @@ stage() {
     fi
     { list_converted; list_unchanged_generated; } | omit_staged | cut -f2- > "$GIT_INDEX_FILE.paths"
     if [ -s "$GIT_INDEX_FILE.paths" ]; then
-      g --literal-pathspecs reset -q "${start:-HEAD}" --pathspec-from-file="$GIT_INDEX_FILE.paths" || status=128
+      g --literal-pathspecs reset -q "${lead_files:-HEAD}" --pathspec-from-file="$GIT_INDEX_FILE.paths" || status=128
     fi
     rm -f "$GIT_INDEX_FILE.paths"
   fi

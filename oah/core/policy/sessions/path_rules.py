@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from itertools import pairwise
 from typing import Any
 
 from oah.core.model.sessions.delegation import read_delegated
@@ -87,7 +88,9 @@ def _resolve(pattern: str, cwd: str) -> _Segments | None:
 
 
 def _split(path: str) -> _Segments:
-    return tuple(filter(None, posixpath.normpath(f"/{path}").split("/")))
+    """A run of `**` becomes one, because matching descends once for each."""
+    names = posixpath.normpath(f"/{path}").split("/")
+    return tuple(name for before, name in pairwise(names) if name and not name == before == "**")
 
 
 def _consume(pattern: _Segments, path: _Segments) -> set[_Segments]:

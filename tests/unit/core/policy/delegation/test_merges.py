@@ -75,6 +75,7 @@ def test_settings_and_files_outside_the_directory_need_all_permissions(path, exp
         ("Edit(*.sql)", "db/a.sql"),
         ("Edit(//shop/*/b)", ""),
         ("Edit(//**/b)", "web/db/b"),
+        pytest.param(f"Edit(/{'/**' * 2000}/b)", "web/db/b", id="many-stars"),
         ("Edit", "LICENSE db/a.sql web/db/b"),
         ("Edit(/LICENSE)", ""),
         ("Grep(//shop/LICENSE)", ""),
