@@ -165,7 +165,8 @@ class TurnRequest:
 
     Attributes:
         command: Allow input that the program treats as a slash command. Otherwise it is rejected.
-        may_expand_paths: The program may read the files that the input names, as if its user had typed it there.
+        may_expand_paths: Returns whether the program may read the files that the input names, as if its user had
+            typed it there. It reads the disk, so only a driver whose program expands paths calls it.
         timeout: Maximum duration of this attempt, or None for no limit.
         deadline_in: Time remaining until the run's deadline.
         idle: Maximum time without progress, or None for the profile's default.
@@ -191,7 +192,7 @@ class TurnRequest:
     attempt: int
     input: str
     command: bool = False
-    may_expand_paths: bool = False
+    may_expand_paths: Callable[[], bool] = lambda: False
     timeout: timedelta | None = None
     deadline_in: timedelta | None = None
     idle: timedelta | None = None

@@ -10,6 +10,7 @@ from typing import assert_never
 
 from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.messaging.message import AgentMessage
+from oah.core.model.runs.run import Run
 from oah.core.model.runs.turn import Continue, Describe, Fix, FollowUp, Message, Prompt, Turn
 from oah.core.model.sessions.delegation import find_lead
 from oah.core.model.sessions.session import Session
@@ -86,9 +87,9 @@ class TurnRunner:
         )
         match turn:
             case Prompt():
-                is_own = run.parent_run_id is None and self.records.is_started_by_person(run.session_id)
+                may_expand = partial(self._may_expand_paths, run)
                 command = run.allows_command
-                return request(turn=turn_key(run), options=options, command=command, may_expand_paths=command or is_own)
+                return request(turn=turn_key(run), options=options, command=command, may_expand_paths=may_expand)
             case Continue():
                 return request(turn=turn_key(run), options=options, continues=True, approval=turn.approval)
             case Message(message=message):
@@ -146,6 +147,9 @@ class TurnRunner:
             log.warning("cannot check the formats of a valid reply: %s", error)
             return None
         return reason and f"the reply breaks a format of output_schema: {reason}"
+
+    def _may_expand_paths(self, run: Run) -> bool:
+        return run.allows_command or (run.parent_run_id is None and self.records.is_started_by_person(run.session_id))
 
     def _build_run_env(self, fence: RunFence, session: Session) -> dict[str, str]:
         """Build the environment variables that let the agent call OAH as this run."""

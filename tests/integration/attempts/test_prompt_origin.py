@@ -7,7 +7,7 @@ from tests.support.agents.scripted_agent import reply
 def test_only_a_command_may_expand_paths(site):
     site.run("See @../notes")
     site.run("See @../notes", command=True)
-    assert [turn.request.may_expand_paths for turn in site.agent.turns] == [False, True]
+    assert [turn.request.may_expand_paths() for turn in site.agent.turns] == [False, True]
 
 
 def test_person_may_expand_paths_in_a_prompt_but_not_in_its_follow_up(site):
@@ -15,4 +15,4 @@ def test_person_may_expand_paths_in_a_prompt_but_not_in_its_follow_up(site):
     ExecRecords(site.start_worker().disk).mark_attended(site.session)
     site.agent.will(reply("No JSON."), reply("{}"))
     assert site.run("See @../notes", output_schema={"type": "object"})["code"] is None
-    assert [turn.request.may_expand_paths for turn in site.agent.turns] == [True, False]
+    assert [turn.request.may_expand_paths() for turn in site.agent.turns] == [True, False]

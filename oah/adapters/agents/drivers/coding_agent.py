@@ -107,7 +107,7 @@ class CodingAgent(PtyAgent):
         if self.profile.options.instructions is not None:
             request = self._instructions.begin_turn(request, is_resumed=self.conversation.is_resuming)
         parts = [self.profile.options.attachments.replace("{value}", str(file.path)) for file in files]
-        protect = str if request.may_expand_paths else self.protect_text
+        protect = str if request.may_expand_paths() else self.protect_text
         if "output_schema" in request.options:
             parts.append(protect(format_instruction(request.options["output_schema"])))
         return replace(request, input="\n\n".join([protect(request.input), *parts]))

@@ -290,7 +290,7 @@ class ProtocolAgent(CodingAgent):
         monitor = self.create_monitor(process, request, control)
         self._turn = ProtocolTurn(
             self._client,
-            self._client.prompt(request.input, blocks, is_literal=not request.may_expand_paths),
+            self._client.prompt(request.input, blocks, is_literal=not request.may_expand_paths()),
             TurnState(self._rules, command=request.command),
             activity=self._activity,
             on_update=self._observe,
