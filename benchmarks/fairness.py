@@ -33,7 +33,7 @@ from oah.adapters.redis.factory import open_broker
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.run import ReadyClass
-from oah.core.policy.dispatch.claim_order import Rules, View, build_claim_order
+from oah.core.policy.dispatch.claim_order import ClaimOrderRules, ClaimOrderView, build_claim_order
 from oah.ports.broker.protocol import Broker, ClaimRequest, EnqueueRequest, FreeRequest, TargetPlacement, WorkspaceLimit
 
 LANE = Lane("default", "shell")
@@ -71,7 +71,7 @@ class Pool:
     epoch: EpochId
     workers: int = 2
     slots: int = 4
-    rules: Rules = field(default_factory=Rules)
+    rules: ClaimOrderRules = field(default_factory=ClaimOrderRules)
     lane: Lane = LANE
     seconds: float = 1.0
     """Mean run duration."""
@@ -124,7 +124,7 @@ class Pool:
         worker.claims += 1
         self.claims += 1
         token = ClaimToken(f"{next(self._numbers):032x}")
-        view = View((self.lane,), worker.idle)
+        view = ClaimOrderView((self.lane,), worker.idle)
         chosen = build_claim_order(view, self.rules, counter=worker.claims)
         request = ClaimRequest(worker.name, token, LEASE, worker.claims, worker.idle, chosen)
         begun = time.perf_counter()

@@ -37,8 +37,8 @@ STEP, MINUTE, HOUR = 5, 60, 3600
 SLOTS, LEASE, GRACE, POD_START, PREEMPTION_NOTICE = 8, 30, 60, 45, 30
 WORKER_MIB, DECLARED_MIB = 150, 300
 LANE = Lane("default", "agent")
-RECOVERY = lost_runs.Rules(lost_runs.Strategy.REQUEUE_RUNNING)
-PRESSURE = pressure.Rules()
+RECOVERY = lost_runs.RecoveryRules(lost_runs.Strategy.REQUEUE_RUNNING)
+PRESSURE = pressure.PressureRules()
 EPOCH = datetime(2030, 1, 1, tzinfo=UTC)
 
 
@@ -112,7 +112,7 @@ class Worker:
             capacity.StartedAgent(age=timedelta(seconds=run.worked), expected=expected, current=run.memory_mib)
             for run in self.running
         )
-        view = capacity.View(
+        view = capacity.CapacityView(
             slots=SLOTS,
             used=len(self.running),
             waiting=len(self.waiting),
@@ -168,7 +168,7 @@ class Simulation:
 
     def __init__(self, day: Day) -> None:
         self._day, self._random, self._names = day, random.Random(day.seed), itertools.count()
-        self._rules = sizing.Rules(maximum=3 * day.workers, per_unit=SLOTS, slots_per_unit=SLOTS)
+        self._rules = sizing.SizingRules(maximum=3 * day.workers, per_unit=SLOTS, slots_per_unit=SLOTS)
         self._history = sizing.History()
         self._now = self._generation = 0
         self._workers: list[Worker] = []
@@ -284,7 +284,7 @@ class Simulation:
         self._lost = [(at, worker) for at, worker in self._lost if at > self._now]
         for worker in due:
             views = {
-                run: lost_runs.View(
+                run: lost_runs.LostRunView(
                     status,
                     run.recovery_attempts,
                     announced=worker.stopping_since is not None,
@@ -343,7 +343,7 @@ class Simulation:
         members = {worker.name: worker for worker in self._workers if worker.stopping_since is None}
         reports = [worker.build_report() for worker in members.values() if worker.ready_at <= self._now]
         for suspect in {run.suspect for run in self._queue}:
-            view = wait_reasons.View(status=RunStatus.QUEUED, lane=LANE, workers=reports, suspect=suspect)
+            view = wait_reasons.WaitingRunView(status=RunStatus.QUEUED, lane=LANE, workers=reports, suspect=suspect)
             reason = wait_reasons.find_wait_reason(view)
             result.stalls += reason is not None and reason.code is wait_reasons.WaitCode.DISPATCHING
         result.most_workers = max(result.most_workers, len(members))
@@ -375,7 +375,7 @@ class Simulation:
             self._add_worker()
         if change < 0:
             staying = [scale_down.Member(name=report.name, report=report) for report in reports if not report.cordoned]
-            for name in scale_down.rank_for_removal(staying, scale_down.Rules())[:-change]:
+            for name in scale_down.rank_for_removal(staying, scale_down.ScaleDownRules())[:-change]:
                 members[name].cordoned = True
         for worker in draining:
             if worker.cordoned and not (worker.running or worker.waiting):

@@ -18,9 +18,9 @@ from typing import Any
 import click
 
 from benchmarks.scaling_world import Fleet, Sample, Scenario, SimulationResult
-from oah.core.policy.scaling.sizing import Rules
+from oah.core.policy.scaling.sizing import SizingRules
 
-PODS = Rules(
+PODS = SizingRules(
     minimum=0,
     maximum=60,
     per_unit=4,

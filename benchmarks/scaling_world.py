@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from itertools import pairwise
 
-from oah.core.policy.scaling.sizing import History, Reason, Rules, Signals, decide
+from oah.core.policy.scaling.sizing import History, Reason, Signals, SizingRules, decide
 
 HOLDS = {Reason.STEADY, Reason.WINDOW_HOLD, Reason.COOLDOWN_HOLD, Reason.BLIND_HOLD}
 P95_OVER = 300.0
@@ -34,7 +34,7 @@ class Scenario:
 
     name: str
     seconds: int
-    rules: Rules
+    rules: SizingRules
     sessions: Callable[[float], float] = lambda _: 0.0
     arrivals: Callable[[float], float] = lambda _: 0.0
     run_seconds: float = 30.0

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import click
 
 from oah.cli.main import oah
-from oah.cli.spec_options import RUN_OPTIONS, SESSION_OPTIONS
+from oah.cli.parsing.spec_options import RUN_OPTIONS, SESSION_OPTIONS
 from tests.support.source import ROOT
 
 PAGE = ROOT / "docs" / "reference" / "commands.md"

@@ -6,42 +6,23 @@ from fastapi import FastAPI
 
 from oah.api.console.site import install_console
 from oah.api.openapi.browser import install_docs
-from oah.api.routes import (
-    access,
-    activity,
+from oah.api.routes.admin import access, logins, secrets, usage
+from oah.api.routes.failures import dead_letters, jobs, problems, requeue
+from oah.api.routes.forges import changes, repositories, watches
+from oah.api.routes.messaging import bus, mailbox_subscriptions, mailboxes, messages, session_messages, webhooks
+from oah.api.routes.operations import activity, fleet, health, pauses, pools, ready_queue, rollouts
+from oah.api.routes.work import (
     agent_offers,
-    bus,
-    changes,
-    dead_letters,
     delegation,
     diffs,
     events,
     files,
-    fleet,
-    health,
-    jobs,
-    logins,
-    mailbox_subscriptions,
-    mailboxes,
-    messages,
-    pauses,
-    pools,
-    problems,
-    ready_queue,
-    repositories,
-    requeue,
-    rollouts,
     runs,
     schedules,
-    secrets,
-    session_messages,
     sessions,
     steps,
     submit,
     terminal,
-    usage,
-    watches,
-    webhooks,
 )
 
 ROUTERS = (

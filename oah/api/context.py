@@ -10,7 +10,7 @@ from typing import Any
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.ids import EpochId, WorkerId
 from oah.core.model.sessions.drivers import Drivers
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.sessions.agent_offers import AgentNeeds
 from oah.ports.attach import NullWorkerConnector, WorkerConnector
 from oah.ports.blobs import Blobs
@@ -71,7 +71,7 @@ class ApiContext:
     lease: timedelta
     auth: AuthMode = AuthMode.KEYS
     sign_on: SingleSignOn | None = None
-    rules: Rules = field(default_factory=Rules)
+    rules: AdmissionRules = field(default_factory=AdmissionRules)
     limits: SubmitLimits = field(default_factory=SubmitLimits)
     body_bytes: int = 8 * 1024 * 1024
     batch_runs: int = 1_000

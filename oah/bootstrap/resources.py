@@ -135,13 +135,13 @@ def load_recovery_overrides(directory: Path) -> dict[str, lost_runs.Override]:
     return {name: override for name, override in overrides.items() if override != lost_runs.NO_OVERRIDE}
 
 
-def load_admission_rules(settings: Settings, telemetry: Telemetry | None = None) -> admission.Rules:
+def load_admission_rules(settings: Settings, telemetry: Telemetry | None = None) -> admission.AdmissionRules:
     """Return the input limits, with the options that this process's profiles support."""
     profiles = load_profiles(settings.data_dir / PROFILES_DIR)
     options = {name: profile.supported_options for name, profile in profiles.items()}
     providers = collect_provider_rules(profiles)
     levels = {name: each.options.default_permissions for name, each in profiles.items() if each.options.permissions.all}
-    return admission.Rules(
+    return admission.AdmissionRules(
         input_bytes=settings.limits.input_bytes,
         agent_options=options,
         providers=providers,

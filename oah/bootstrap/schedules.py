@@ -40,7 +40,7 @@ def build_scheduler(resources: ProcessResources) -> CronScheduler:
         rules=submitter.rules,
         limits=submitter.limits,
     )
-    rules = schedules.Rules(timedelta(seconds=resources.settings.schedules.catch_up_seconds))
+    rules = schedules.ScheduleRules(timedelta(seconds=resources.settings.schedules.catch_up_seconds))
     return CronScheduler(service, resources.telemetry, rules)
 
 

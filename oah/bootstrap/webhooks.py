@@ -19,7 +19,7 @@ from oah.settings import Settings
 class _LazySender:
     """`HttpSender` that loads the HTTP libraries for its first request. Most workers never send one."""
 
-    def __init__(self, rules: egress.Rules) -> None:
+    def __init__(self, rules: egress.EgressRules) -> None:
         self._rules = rules
 
     @cached_property
@@ -35,10 +35,10 @@ class _LazySender:
         return self._sender.send_all(calls)
 
 
-def build_egress_rules(settings: Settings) -> egress.Rules:
+def build_egress_rules(settings: Settings) -> egress.EgressRules:
     """Build the egress policy. Raises InvalidRequest for an invalid network address."""
     section = settings.webhooks
-    return egress.Rules(section.allow_private, egress.parse_networks(section.allowed_networks))
+    return egress.EgressRules(section.allow_private, egress.parse_networks(section.allowed_networks))
 
 
 def create_http_sender(settings: Settings) -> HttpSender:
@@ -54,7 +54,7 @@ def build_webhook_limits(settings: Settings) -> Limits:
 def build_webhook_handler(resources: ProcessResources, *, should_continue: Callable[[], bool]) -> DeliverWebhook:
     """Build the handler for webhook delivery tasks."""
     section = resources.settings.webhooks
-    rules = delivery.Rules(
+    rules = delivery.DeliveryRules(
         tries=section.tries,
         first=timedelta(seconds=section.retry_seconds),
         longest=timedelta(seconds=section.longest_retry_seconds),

@@ -275,7 +275,7 @@ def build_worker_context(
         outcomes=SqliteOutcomeSpool(identity.directory / "history.db"),
         recover=resources.build_recovery(),
         promote=resources.promote,
-        claim_rules=claim_order.Rules(
+        claim_rules=claim_order.ClaimOrderRules(
             **section.class_weights.model_dump(), subagent_reserve=min(section.subagent_reserve, slots - 1)
         ),
         process_usage=gauge.read,
@@ -368,7 +368,7 @@ def _list_script_variables(profile: Profile) -> tuple[str, ...]:
 def build_profile_rules(settings: Settings, catalogue: Mapping[str, Profile]) -> Callable[[str], ProfileRules]:
     """Return a lookup of rules by profile. Raises InvalidRequest for an invalid hook or auto-answer rule."""
     defaults = ProfileRules(
-        retry=retry.Rules(
+        retry=retry.RetryRules(
             max_retries=settings.retry.max_retries,
             initial=timedelta(seconds=settings.retry.initial_seconds),
             factor=settings.retry.factor,
@@ -416,9 +416,9 @@ def _with_archived_home(rules: ProfileRules) -> ProfileRules:
     return rules if rules.home is None else replace(rules, home=replace(rules.home, mode=HomeMode.ARCHIVED))
 
 
-def build_pressure_rules(section: PressureSettings) -> pressure.Rules:
+def build_pressure_rules(section: PressureSettings) -> pressure.PressureRules:
     """Build the resource-pressure thresholds from settings."""
-    return pressure.Rules(
+    return pressure.PressureRules(
         memory=section.memory,
         load=section.load,
         disk=section.disk,

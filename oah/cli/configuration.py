@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import read_file
-from oah.cli.connection import load_client_settings
-from oah.cli.env_options import parse_env_file
+from oah.cli.display.output import emit_json, field, json_option, print_table
 from oah.cli.errors import print_warning
-from oah.cli.output import emit_json, field, json_option, print_table
+from oah.cli.parsing.arguments import read_file
+from oah.cli.parsing.env_options import parse_env_file
+from oah.cli.server_access.connection import load_client_settings
 from oah.core.parsing.masking import MASK, mask_text, mask_url
 from oah.errors import InvalidRequest
 from oah.runtime.project_data import INSIDE

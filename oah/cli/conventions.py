@@ -11,11 +11,11 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import IDENTIFIER, TEXT, Choice, ChoiceList, read_ids
 from oah.cli.commands.serve import ServeCommand
-from oah.cli.completers import AGENT, RUN, SESSION
-from oah.cli.connection import Connection
-from oah.cli.env_options import env_file_option, platform_env_option
+from oah.cli.parsing.arguments import IDENTIFIER, TEXT, Choice, ChoiceList, read_ids
+from oah.cli.parsing.completers import AGENT, RUN, SESSION
+from oah.cli.parsing.env_options import env_file_option, platform_env_option
+from oah.cli.server_access.connection import Connection
 
 _COMPLETED = {"agent": AGENT, "spec_agent": AGENT, "session": SESSION, "session_id": SESSION, "run_id": RUN}
 _IDENTIFIERS = frozenset({"session", "parent", "letter", "lease", "workspace", "agent", "pool", "address"})

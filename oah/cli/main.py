@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, cast
 import click
 
 from oah import __version__
-from oah.cli.colour import choose_colour
 from oah.cli.command_tree import LazyCommands
-from oah.cli.connection import Connection
-from oah.cli.env_options import env_file_option
+from oah.cli.display.colour import choose_colour
 from oah.cli.errors import OneLineErrors
-from oah.cli.near_misses import AdvisingGroup
+from oah.cli.parsing.env_options import env_file_option
+from oah.cli.parsing.near_misses import AdvisingGroup
+from oah.cli.server_access.connection import Connection
 from oah.runtime.gc_tuning import tune_gc_for_command
 from oah.runtime.run_variables import read_run_variables
 

@@ -13,7 +13,7 @@ from functools import partial
 import click
 
 from oah.cli.commands.serve import ServeCommand
-from oah.cli.connection import load_settings
+from oah.cli.server_access.connection import load_settings
 from oah.cli.supervisor.control import request_caller_keys
 from oah.core.model.fleet.duty import Duty
 from oah.runtime.gc_tuning import pause_gc

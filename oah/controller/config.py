@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from oah.core.policy.dispatch import placement
-from oah.core.policy.maintenance.retention import Rules as RetentionRules
+from oah.core.policy.maintenance.retention import RetentionRules
 from oah.core.policy.messaging import wake
 from oah.core.policy.recovery import clock_jumps as clocks
 from oah.core.policy.recovery import lost_runs as recovery
@@ -20,7 +20,7 @@ from oah.settings import Settings
 class ControllerConfig:
     """The controller's intervals, lease durations and limits. Defaults match those of the settings."""
 
-    recovery: recovery.Rules
+    recovery: recovery.RecoveryRules
     lease: timedelta = timedelta(seconds=30)
     margin: timedelta = timedelta(seconds=5)
     leader_lease: timedelta = timedelta(seconds=15)
@@ -43,7 +43,7 @@ class ControllerConfig:
     mail_every: timedelta = timedelta(seconds=1)
     schedules_every: timedelta = timedelta(seconds=1)
     overdue: timedelta = timedelta(seconds=60)
-    wake: wake.Rules = field(default_factory=wake.Rules)
+    wake: wake.WakeRules = field(default_factory=wake.WakeRules)
     dead_letters: int = 500
     retention: RetentionRules = field(default_factory=RetentionRules)
     prune_every: timedelta = timedelta(minutes=1)
@@ -53,14 +53,14 @@ class ControllerConfig:
     """Recovery overrides from locally known profiles, by profile name."""
 
     @property
-    def orphan(self) -> orphan.Rules:
+    def orphan(self) -> orphan.OrphanRules:
         """Parameters for orphan detection."""
-        return orphan.Rules(self.lease)
+        return orphan.OrphanRules(self.lease)
 
     @property
-    def clocks(self) -> clocks.Rules:
+    def clocks(self) -> clocks.ClockJumpRules:
         """Parameters for clock-jump detection."""
-        return clocks.Rules(self.lease, self.margin)
+        return clocks.ClockJumpRules(self.lease, self.margin)
 
     @property
     def pruning(self) -> tuple[RetentionRules, int, int]:
@@ -68,15 +68,15 @@ class ControllerConfig:
         return self.retention, self.prune_rows, self.prune_batches
 
     @property
-    def placement(self) -> placement.Rules:
+    def placement(self) -> placement.PlacementRules:
         """Parameters of the policy that repairs the state of each session in the broker."""
-        return placement.Rules(self.lease)
+        return placement.PlacementRules(self.lease)
 
 
-def build_recovery_rules(settings: Settings) -> recovery.Rules:
+def build_recovery_rules(settings: Settings) -> recovery.RecoveryRules:
     """Build the deployment's recovery policy. Workers also use it at startup."""
     strategy = recovery.Strategy(settings.recovery_strategy.value)
-    return recovery.Rules(strategy, settings.stale_run_recovery_max_attempts)
+    return recovery.RecoveryRules(strategy, settings.stale_run_recovery_max_attempts)
 
 
 def build_retention_rules(settings: Settings) -> RetentionRules:
@@ -119,7 +119,7 @@ def build_controller_config(settings: Settings, profiles: Mapping[str, Override]
         mail_every=timedelta(seconds=settings.mail.sweep_seconds),
         schedules_every=timedelta(seconds=settings.schedules.look_seconds),
         overdue=timedelta(seconds=settings.mail.overdue_seconds),
-        wake=wake.Rules(timedelta(seconds=settings.mail.wake_pause_seconds), settings.mail.wake_failures),
+        wake=wake.WakeRules(timedelta(seconds=settings.mail.wake_pause_seconds), settings.mail.wake_failures),
         home_wait=timedelta(seconds=settings.home_wait_seconds),
         has_breakers=bool(settings.breaker_seconds),
         wakes_everyone=not settings.worker.sleep_seconds,

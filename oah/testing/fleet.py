@@ -24,7 +24,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import TracebackType
 
-from oah.cli.connection import read_admin_key
+from oah.cli.server_access.connection import read_admin_key
 from oah.cli.supervisor.process import ChildSpec, ProcessStarter, spawn_child
 from oah.cli.supervisor.stack import (
     API,

@@ -26,7 +26,7 @@ from oah.core.policy.isolation.protection import list_run_warnings
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.runs.auto_answer import Rule
-from oah.core.policy.runs.retry import Rules as RetryRules
+from oah.core.policy.runs.retry import RetryRules
 from oah.ports.agent import AgentFactory, KillEscalation
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker
@@ -211,12 +211,12 @@ class WorkerContext:
     recover: RecoverOwners
     """Recovers runs whose owner is known to be dead, without waiting for lease expiry."""
     promote: Callable[[], None]
-    claim_rules: claim_order.Rules
+    claim_rules: claim_order.ClaimOrderRules
     process_usage: Callable[[], ProcessUsage]
     """Returns the CPU percentage and resident bytes of the worker and its PTY host."""
     machine: Callable[[], Usage]
     """Returns the machine's memory, CPU and disk usage."""
-    pressure: pressure.Rules = field(default_factory=pressure.Rules)
+    pressure: pressure.PressureRules = field(default_factory=pressure.PressureRules)
     pid: int
     data_dir: Path
     homes: Homes
@@ -290,11 +290,11 @@ class WorkerContext:
         """Return the number of slots that a profile's agent occupies."""
         return self.profile(profile).slot_weight
 
-    def answer_rules(self, session: Session) -> auto_answer.Rules:
+    def answer_rules(self, session: Session) -> auto_answer.AnswerRules:
         """Return the auto-answer rules of a session's workspace, profile and permission level."""
         own = auto_answer.PERMISSION_RULES.get(session.options.get("permissions", "ask"), ())
         profile = self.profile(session.lane.profile).answers
-        return auto_answer.Rules(self.workspace_answers(session.workspace_id), profile + own)
+        return auto_answer.AnswerRules(self.workspace_answers(session.workspace_id), profile + own)
 
     def protection_warnings(self, session: Session) -> list[str]:
         """Return a warning for each protection that the session needs and this worker lacks."""

@@ -9,7 +9,7 @@ import pytest
 from oah.api.all_routes import ROUTERS
 from oah.api.console import sign_in, site
 from oah.api.dependencies.holds import Holds
-from oah.api.routes import watches
+from oah.api.routes.forges import watches
 from oah.core.policy.access.allowance import Hold
 
 HELD = {

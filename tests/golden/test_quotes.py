@@ -17,7 +17,7 @@ from oah.core.dialogue.screens import turn
 from oah.core.dialogue.screens.classify import ScreenClassification, ScreenState, classify_screen
 from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.runs.question import DialogKind
-from oah.core.policy.runs.auto_answer import Action, AskUser, Rule, Rules, decide
+from oah.core.policy.runs.auto_answer import Action, AnswerRules, AskUser, Rule, decide
 from tests.golden.replay import Replay, names, recording, rules_of
 from tests.support.samples.recorded_screens import SCREENS
 from tests.support.samples.screens import pattern
@@ -116,7 +116,7 @@ def test_quoted_dialog_never_matches_allow_rule(profile: str, gap: int) -> None:
         assert reading.condition is ScreenState.ASKING
         assert reading.dialog is not None
         question = reading.dialog.question
-        assert isinstance(decide(question, Rules(workspace=(ALLOW,))), AskUser), question.text
+        assert isinstance(decide(question, AnswerRules(workspace=(ALLOW,))), AskUser), question.text
         assert "SECRET" not in question.text or not question.whole
 
 
@@ -140,8 +140,8 @@ def test_truncated_dialog_defers_pattern_rules_to_user() -> None:
     assert dialog is not None and not dialog.whole and len(dialog.choices) == 3
     deny = Rule(Action.DENY, "never", pattern=pattern("rm -rf"))
     allow = Rule(Action.ALLOW, "all", kinds=(DialogKind.PERMISSION,))
-    assert isinstance(decide(dialog.question, Rules(profile=(allow,))), AskUser)
-    assert isinstance(decide(dialog.question, Rules(workspace=(deny,), profile=(allow,))), AskUser)
+    assert isinstance(decide(dialog.question, AnswerRules(profile=(allow,))), AskUser)
+    assert isinstance(decide(dialog.question, AnswerRules(workspace=(deny,), profile=(allow,))), AskUser)
 
 
 def test_aider_dialog_must_be_at_cursor() -> None:

@@ -19,7 +19,9 @@ from oah.core.policy.scaling.pod_life import Action
 STEP = timedelta(seconds=20)
 MAXIMUM = 3
 NEW_HOME = SessionHome(mode=HomeMode.ARCHIVED, host="", place="", cwd="")
-RULES = sizing.Rules(minimum=0, maximum=MAXIMUM, per_unit=1, slots_per_unit=1, up_window=1, up_cooldown=timedelta(0))
+RULES = sizing.SizingRules(
+    minimum=0, maximum=MAXIMUM, per_unit=1, slots_per_unit=1, up_window=1, up_cooldown=timedelta(0)
+)
 
 
 @dataclass

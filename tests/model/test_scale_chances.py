@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from oah.core.policy.scaling.sizing import Rules
+from oah.core.policy.scaling.sizing import SizingRules
 from oah.errors import Unavailable
 from oah.services.scaling.autoscaler import Autoscaler
 from tests.support.harnesses.scale_world import QUICK, ScaleWorld
 from tests.support.mocks.store_doubles import intercept
 
 STEPS = 60
-RULES = Rules(
+RULES = SizingRules(
     minimum=1, maximum=8, per_unit=2, slots_per_unit=2, up_window=1, down_window=2,
     up_cooldown=QUICK.up_cooldown, down_cooldown=QUICK.down_cooldown, memory=QUICK.up_cooldown,
 )  # fmt: skip

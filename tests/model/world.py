@@ -151,7 +151,7 @@ class SimWorker:
         if self.pending is None:
             self.counter += 1
             order = claim_order.build_claim_order(
-                claim_order.View(self.lanes, 9), claim_order.Rules(), counter=self.counter
+                claim_order.ClaimOrderView(self.lanes, 9), claim_order.ClaimOrderRules(), counter=self.counter
             )
             request = ClaimToken(world.ids.nonce())
             self.pending = ClaimRequest(self.id, request, world.lease, self.counter, want, order)
@@ -429,7 +429,7 @@ class World:
             self.open_session(session)
         self.accepted: dict[RunId, SessionId] = {}
         self.workers = {name: SimWorker(self, name) for name in ("w1", "w2")}
-        rules = lost_runs.Rules(strategy, max_attempts)
+        rules = lost_runs.RecoveryRules(strategy, max_attempts)
         self.profiles: dict[str, lost_runs.Strategy] = {}
         """Recovery strategies by profile."""
         self.leaders = [self._leader(f"leader-{n}", rules) for n in range(2)]
@@ -442,7 +442,7 @@ class World:
         """Create a per-process epoch tracker."""
         return EpochTracker(self.store.recovery, self.broker, self.ids, NullTelemetry())
 
-    def _leader(self, holder: str, rules: lost_runs.Rules) -> Leader:
+    def _leader(self, holder: str, rules: lost_runs.RecoveryRules) -> Leader:
         store, broker = FaultyPort(self.store, self), FaultyPort(self.broker, self)
         epochs = EpochTracker(store.recovery, broker, self.ids, NullTelemetry())  # type: ignore[arg-type]
         context = ControllerContext(

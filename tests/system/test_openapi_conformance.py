@@ -87,7 +87,7 @@ def test_responses_match_the_document(postgres_url, tmp_path, monkeypatch):
 
     with (
         closing(FakeServer().broker()) as broker,
-        deploy(postgres_url, broker, tmp_path, webhooks=Limits(egress.Rules(allow_private=True))) as api,
+        deploy(postgres_url, broker, tmp_path, webhooks=Limits(egress.EgressRules(allow_private=True))) as api,
     ):
         existing = create_objects(api)
         schema = schemathesis.openapi.from_url(f"{api.url}/openapi.json", timeout=120)

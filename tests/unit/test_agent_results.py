@@ -43,7 +43,7 @@ from tests.support.mocks.worker_doubles import Scripted, fence
 )
 def test_only_transient_provider_errors_are_retried(message, expected, retried):
     assert classify_provider_error(message) is expected
-    assert retry.is_retryable(expected.value, retry.Rules()) is retried
+    assert retry.is_retryable(expected.value, retry.RetryRules()) is retried
 
 
 def test_implausible_usage_becomes_unknown_but_zero_is_known():

@@ -23,7 +23,7 @@ class HostNotResolved(Exception):
 class EgressCheckedBackend(DeadlineBackend):
     """httpcore backend that connects only to allowed addresses."""
 
-    def __init__(self, rules: egress.Rules, deadline: Deadline) -> None:
+    def __init__(self, rules: egress.EgressRules, deadline: Deadline) -> None:
         super().__init__(deadline, httpcore)
         self._rules = rules
 

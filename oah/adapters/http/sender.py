@@ -43,7 +43,7 @@ _FAULTS: tuple[tuple[type[Exception], HttpFault], ...] = (
 class HttpCoreSender:
     """`HttpSender` implementation. `tls` overrides the default trusted certificate authorities."""
 
-    def __init__(self, rules: egress.Rules, *, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, rules: egress.EgressRules, *, tls: ssl.SSLContext | None = None) -> None:
         self._rules = rules
         self._tls = tls
         self._lock = threading.Lock()

@@ -1,4 +1,4 @@
-"""HTTP routes, with one module for each resource.
+"""HTTP routes, with one package for each subject and one module for each resource.
 
 The public contract is documented in docs/reference/http.md.
 """

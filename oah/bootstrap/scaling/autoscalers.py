@@ -136,7 +136,7 @@ def build_scale_rules(settings: Settings, pool: str, own: PoolScaleSettings) -> 
     return ScaleRules(
         pool=pool,
         every=timedelta(seconds=section.every_seconds),
-        scaling=sizing.Rules(
+        scaling=sizing.SizingRules(
             minimum=setting("minimum"),
             maximum=setting("maximum"),
             per_unit=setting("per_worker") or slots,
@@ -152,7 +152,7 @@ def build_scale_rules(settings: Settings, pool: str, own: PoolScaleSettings) -> 
             down_cooldown=timedelta(seconds=section.down_cooldown_seconds),
             memory=timedelta(seconds=section.memory_seconds),
         ),
-        shrinking=scale_down.Rules(
+        shrinking=scale_down.ScaleDownRules(
             missing=timedelta(seconds=section.missing_seconds), patience=timedelta(seconds=section.patience_seconds)
         ),
         drain=DrainOptions(

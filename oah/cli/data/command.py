@@ -9,7 +9,6 @@ from typing import TypedDict
 
 import click
 
-from oah.cli.confirmation import confirm
 from oah.cli.data.location import find_moves, update_location
 from oah.cli.data.placement import (
     find_private_data_dir,
@@ -20,9 +19,10 @@ from oah.cli.data.placement import (
 )
 from oah.cli.data.transfer import delete_directory
 from oah.cli.data.users import vacate
+from oah.cli.display.confirmation import confirm
+from oah.cli.display.output import field, json_option, print_list
 from oah.cli.errors import print_warning
-from oah.cli.local_checkout import run_git
-from oah.cli.output import field, json_option, print_list
+from oah.cli.repositories.local_checkout import run_git
 from oah.core.model.storage.path_moves import PathMoves
 from oah.errors import Conflict, NotFound
 from oah.runtime.project_data import INSIDE, ProjectRecord, find_outside, find_project, holds_data, list_records

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import click
 
-from oah.cli.connection import load_settings
 from oah.cli.data.last_sessions import relocate_records
 from oah.cli.data.users import vacate
+from oah.cli.server_access.connection import load_settings
 from oah.core.model.storage.path_moves import PathMoves
 from oah.files import locks
 from oah.files.atomic import write_atomic

@@ -21,8 +21,8 @@ import click
 from oah.cli.data.location import update_location
 from oah.cli.data.transfer import move_directory, remove_leftovers
 from oah.cli.data.users import vacate
+from oah.cli.display.notices import print_once
 from oah.cli.errors import print_warning
-from oah.cli.notices import print_once
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import Conflict
 from oah.runtime.project_data import (

@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.connection import read_admin_key
 from oah.cli.demo.state import DemoState
+from oah.cli.display.waiting import describe_state
 from oah.cli.errors import Exit, OneLineErrors, print_error
+from oah.cli.server_access.connection import read_admin_key
 from oah.cli.supervisor.stack import LocalStack, StackPlan, free_port
-from oah.cli.waiting import describe_state
 from oah.errors import Unavailable
 
 if TYPE_CHECKING:

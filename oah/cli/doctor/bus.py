@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from oah.cli.display.output import format_duration
 from oah.cli.doctor.findings import Finding, fail, ok, warn
-from oah.cli.output import format_duration
 from oah.core.parsing.masking import mask_text
 from oah.errors import OahError
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from oah.cli.connection import Connection, resolve_api_key
 from oah.cli.doctor.bus import is_bus_used
 from oah.cli.doctor.findings import Finding, Level, fail, ok, warn
+from oah.cli.server_access.connection import Connection, resolve_api_key
 from oah.core.parsing.masking import mask_text
 from oah.core.policy.sessions.defaults import PROBE_LABEL
 from oah.errors import Forbidden, NotFound, OahError

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
+from oah.cli.display.output import format_age, format_cell
 from oah.cli.doctor.findings import Finding, Level, ok
-from oah.cli.output import format_age, format_cell
 
 if TYPE_CHECKING:
     from oah.core import documents

@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
+from oah.cli.display.output import format_age
 from oah.cli.doctor.findings import Finding, fail, ok, warn
-from oah.cli.output import format_age
 from oah.core.policy.scaling import pod_start
 
 if TYPE_CHECKING:

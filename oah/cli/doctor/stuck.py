@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Literal
 
+from oah.cli.display.output import format_duration
 from oah.cli.doctor.findings import Finding, fail, ok, warn
-from oah.cli.output import format_duration
 from oah.core.policy.monitoring.wait_reasons import format_withdrawals
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from oah.cli.connection import read_admin_key
+from oah.cli.server_access.connection import read_admin_key
 from oah.cli.supervisor.stack import StackPlan, fetch_page
 from oah.errors import Unavailable
 

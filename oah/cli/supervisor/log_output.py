@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.colour import choose_colour
+from oah.cli.display.colour import choose_colour
 from oah.cli.supervisor.stack import ChildExit, LocalStack, describe_exit
 
 if TYPE_CHECKING:

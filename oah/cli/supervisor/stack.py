@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from oah.cli.connection import ADMIN_KEY_FILE
+from oah.cli.server_access.connection import ADMIN_KEY_FILE
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.core.parsing.git_url import URL_SCHEMES
 from oah.errors import Conflict, Unavailable

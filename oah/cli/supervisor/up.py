@@ -20,8 +20,8 @@ from typing import Any, NoReturn
 import click
 
 from oah.adapters.processes.state_file import PoolStateFile
-from oah.cli.connection import read_admin_key
 from oah.cli.errors import Exit, OneLineErrors, print_error
+from oah.cli.server_access.connection import read_admin_key
 from oah.cli.supervisor.caller_key_cache import CallerKeyCache, CallerKeyReader
 from oah.cli.supervisor.control import listen
 from oah.cli.supervisor.control_server import ControlServer

@@ -57,7 +57,7 @@ class AgentRuntime:
     ids: Ids
     signer: Callable[[], Signer]
     epoch: Callable[[], EpochId | None]
-    rules: admission.Rules
+    rules: admission.AdmissionRules
     limits: SubmitLimits
     pool: str
     _scan_at: float = field(default=float("-inf"), init=False)

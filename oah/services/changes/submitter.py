@@ -40,7 +40,7 @@ class ChangeSubmitter:
     ids: Ids
     telemetry: Telemetry
     epoch: Callable[[], EpochId | None]
-    rules: admission.Rules
+    rules: admission.AdmissionRules
     limits: SubmitLimits
     agents: Callable[[str], frozenset[str]] | None = None
 

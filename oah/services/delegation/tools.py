@@ -46,7 +46,7 @@ class ToolServices:
     blobs: Blobs
     clock: Clock
     ids: Ids
-    rules: admission.Rules
+    rules: admission.AdmissionRules
     mailboxes: MailboxService
     submitter: RunSubmitter
     agents: Callable[[str], frozenset[str]]

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from oah.core.model.storage.artifact import home_archive_prefix, run_blob_prefixes
-from oah.core.policy.maintenance.retention import PruneStep, RetentionKind, Rules, plan_pruning
+from oah.core.policy.maintenance.retention import PruneStep, RetentionKind, RetentionRules, plan_pruning
 from oah.core.policy.storage import setup_cache
 from oah.ports.blobs import Blobs, MapRequests
 from oah.ports.broker.protocol import WorkerRegistry
@@ -42,7 +42,7 @@ class RetentionPruner:
     blobs: Blobs
     registry: WorkerRegistry | None
     telemetry: Telemetry
-    rules: Rules
+    rules: RetentionRules
     window: int = 500
     windows: int | None = 8
     """Maximum batches per kind of data in one pass. None scans to the end."""

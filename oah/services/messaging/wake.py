@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
-from oah.core.policy.messaging.wake import Rules
+from oah.core.policy.messaging.wake import WakeRules
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.messaging.agent_messages import AgentMessageSweepResult, WakeResult
@@ -79,7 +79,7 @@ class AgentMessageSweep:
     broker: Broker
     telemetry: Telemetry
     decisions: DecisionLog
-    rules: Rules
+    rules: WakeRules
     overdue: timedelta
     limit: int = 500
 

@@ -10,7 +10,7 @@ from functools import partial
 from oah.core import documents
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.capacity import Limit
-from oah.core.model.fleet.problem import HeldRuns, Problem, ProblemKind, Severity
+from oah.core.model.fleet.problem import DetectedProblem, HeldRuns, ProblemKind, Severity
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.monitoring import problems as policy
 from oah.core.policy.monitoring.problems import format_command
@@ -33,7 +33,9 @@ _SHORTAGES = frozenset(_CAUSES_OF_WAITS.values())
 """The reasons for a long wait that nobody has asked for, unlike a cap, a pause or an earlier run."""
 
 
-def list_problems(store: Store, broker: Broker, workspace_id: WorkspaceId | None, *, lease: timedelta) -> list[Problem]:
+def list_problems(
+    store: Store, broker: Broker, workspace_id: WorkspaceId | None, *, lease: timedelta
+) -> list[DetectedProblem]:
     """Return the problems of the deployment, or those of one workspace, which name no worker. Raises `Unavailable`."""
     facts = store.problems.read_facts(workspace_id)
     state = read_dispatch_state(broker)
@@ -67,10 +69,10 @@ def list_problems(store: Store, broker: Broker, workspace_id: WorkspaceId | None
     return sorted(graded, key=lambda each: (_RANKS[each.kind], -each.runs, each.culprit))
 
 
-def _find_outages(state: DispatchState) -> Iterator[Problem]:
+def _find_outages(state: DispatchState) -> Iterator[DetectedProblem]:
     if state.unavailable:
         summary = "Redis is unavailable, so no run can start"
-        yield Problem(
+        yield DetectedProblem(
             kind=ProblemKind.BROKER_UNAVAILABLE,
             summary=summary,
             commands=("oah doctor --direct",),
@@ -78,7 +80,7 @@ def _find_outages(state: DispatchState) -> Iterator[Problem]:
         )
     elif not state.leader:
         summary = "no leader is elected, so recovery and schedules are stopped"
-        yield Problem(
+        yield DetectedProblem(
             kind=ProblemKind.NO_LEADER,
             summary=summary,
             commands=("oah controller run",),
@@ -86,7 +88,7 @@ def _find_outages(state: DispatchState) -> Iterator[Problem]:
         )
 
 
-def _find_stalls(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
+def _find_stalls(queues: QueueDiagnosis, now: datetime) -> Iterator[DetectedProblem]:
     found = queues.found
     for cause, items, text, command in (
         ("silent", found.silent, "an unresponsive worker", ("session", "show")),
@@ -97,7 +99,7 @@ def _find_stalls(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
         if items:
             oldest = items[0]
             is_delay = cause == "undelivered"
-            yield Problem(
+            yield DetectedProblem(
                 kind=ProblemKind.STALLED_SESSION,
                 cause=cause,
                 culprit=oldest.session_id,
@@ -108,7 +110,7 @@ def _find_stalls(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
                 checks={"stuck_messages": Severity.WARNING} if is_delay else {f"stuck_{cause}": Severity.ERROR},
             )
     if unplaced := queues.unplaced:
-        yield Problem(
+        yield DetectedProblem(
             kind=ProblemKind.STALLED_SESSION,
             cause="unplaced",
             culprit=unplaced[0],
@@ -119,7 +121,7 @@ def _find_stalls(queues: QueueDiagnosis, now: datetime) -> Iterator[Problem]:
         )
 
 
-def _find_unserved_lanes(queues: QueueDiagnosis, state: DispatchState, now: datetime) -> Iterator[Problem]:
+def _find_unserved_lanes(queues: QueueDiagnosis, state: DispatchState, now: datetime) -> Iterator[DetectedProblem]:
     has_fleet = any(each.profiles and not (each.cordoned or each.draining) for each in state.workers)
     errors = dict.fromkeys(("stuck_lanes",) if has_fleet else ("stuck_lanes", "workers"), Severity.ERROR)
     for lane, sessions in queues.unserved.items():
@@ -127,7 +129,7 @@ def _find_unserved_lanes(queues: QueueDiagnosis, state: DispatchState, now: date
             continue
         ages = [each.age for each in queues.found.waiting if each.run_id and queues.details[each.run_id].lane == lane]
         reasons = format_withdrawals(queues.withdrawn[lane])
-        yield Problem(
+        yield DetectedProblem(
             kind=ProblemKind.NO_WORKERS,
             culprit=lane.pool,
             pool=lane.pool,
@@ -161,7 +163,7 @@ def _find_crowded_runs(
 
 def _find_long_waits(
     queues: QueueDiagnosis, facts: ProblemFacts, state: DispatchState, explained: set[RunId]
-) -> Iterator[Problem]:
+) -> Iterator[DetectedProblem]:
     """Yield one problem for each pool and shortage. It is a flood if one workspace causes the lack of slots."""
     groups: dict[tuple[str, WaitCode], dict[RunId, timedelta]] = defaultdict(dict)
     for each in queues.found.waiting:
@@ -177,7 +179,7 @@ def _find_long_waits(
             yield policy.describe_flood(flood, pool, since, slots)
             continue
         count = f"at least {len(ages)}" if "waiting" in queues.found.truncated else len(ages)
-        yield Problem(
+        yield DetectedProblem(
             kind=ProblemKind.LONG_WAITS,
             cause=code.value,
             culprit=pool,
@@ -190,7 +192,7 @@ def _find_long_waits(
         )
 
 
-def serialize_problem(problem: Problem) -> documents.CurrentProblem:
+def serialize_problem(problem: DetectedProblem) -> documents.CurrentProblem:
     """Return a problem's document."""
     return {
         "kind": problem.kind.value,
@@ -219,7 +221,7 @@ def _format_time(timestamp: datetime) -> documents.Timestamp:
 class ProblemGauges:
     """Exports the deployment's problems. On `Unavailable`, the old values remain."""
 
-    def __init__(self, telemetry: Telemetry, clock: Clock, read: Callable[[], Sequence[Problem]]) -> None:
+    def __init__(self, telemetry: Telemetry, clock: Clock, read: Callable[[], Sequence[DetectedProblem]]) -> None:
         self._clock = clock
         self._telemetry = telemetry
         self._read = read

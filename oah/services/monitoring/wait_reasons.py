@@ -69,7 +69,7 @@ def get_wait_reasons(
     open_steps = step_store.get_open_waits([run.id for run in runs if run.status is RunStatus.WAITING_TOOL])
     for run in runs:
         if run.status is RunStatus.WAITING_TOOL:
-            reason = waiting.find_wait_reason(waiting.View(status=run.status, lane=_NO_LANE))
+            reason = waiting.find_wait_reason(waiting.WaitingRunView(status=run.status, lane=_NO_LANE))
             assert reason is not None
             step = open_steps.get(run.id)
             found[run.id] = reason if step is None else _add_step_details(reason, step)
@@ -117,7 +117,7 @@ _NO_LANE = Lane("none", "none")
 
 def _explain_waits(runs: Mapping[RunId, WaitDetails], at: DispatchState) -> dict[RunId, WaitReason]:
     views = [
-        waiting.View(
+        waiting.WaitingRunView(
             status=RunStatus.QUEUED,
             lane=facts.lane,
             workspace_id=facts.workspace_id,

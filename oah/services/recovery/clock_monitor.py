@@ -33,7 +33,7 @@ class ClockMonitor:
         broker: Broker,
         clock: Clock,
         telemetry: Telemetry,
-        rules: clock_jumps.Rules,
+        rules: clock_jumps.ClockJumpRules,
         decisions: DecisionLog,
     ) -> None:
         self._sources: dict[str, Callable[[], float]] = {"redis": broker.now, "database": store.now}

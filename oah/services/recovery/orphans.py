@@ -45,7 +45,7 @@ class OwnerChecker:
     places: SessionPlacement
     recover: RecoverOwners
     clocks: ClockMonitor
-    rules: orphan.Rules
+    rules: orphan.OrphanRules
     decisions: DecisionLog
     holder: str
 
@@ -99,8 +99,8 @@ class OwnerChecker:
         return view.open_for if view.id == epoch and view.state is EpochState.OPEN else None
 
     @staticmethod
-    def _view(row: OwnerRow, lease: LeaseView, open_for: timedelta | None, *, on_hold: bool) -> orphan.View:
-        return orphan.View(
+    def _view(row: OwnerRow, lease: LeaseView, open_for: timedelta | None, *, on_hold: bool) -> orphan.OrphanView:
+        return orphan.OrphanView(
             mark_age=row.age,
             place=lease.place,
             same_token=lease.token == row.token,

@@ -48,7 +48,7 @@ class Reconciler:
         clock: Clock,
         telemetry: Telemetry,
         decisions: DecisionLog,
-        rules: placement.Rules,
+        rules: placement.PlacementRules,
         *,
         recheck_after: timedelta = timedelta(seconds=2),
         page: int = 1_000,
@@ -183,8 +183,8 @@ class Reconciler:
         )
 
 
-def _view(session: QueuedSession, lease: LeaseView) -> placement.View:
-    return placement.View(
+def _view(session: QueuedSession, lease: LeaseView) -> placement.PlacementView:
+    return placement.PlacementView(
         eligible=session.ready_class,
         holds=session.holds,
         mark_age=session.owner.age if session.owner is not None else None,

@@ -71,7 +71,7 @@ class RecoverOwners:
     places: SessionPlacement
     epochs: EpochSource
     telemetry: Telemetry
-    rules: lost_runs.Rules
+    rules: lost_runs.RecoveryRules
     decisions: DecisionLog
     profiles: Mapping[str, lost_runs.Override] = field(default_factory=dict)
     is_attended: Callable[[SessionId, RunId], bool] | None = None
@@ -198,8 +198,8 @@ class RecoverOwners:
             self.telemetry.count("oah_redis_errors_total", kind="other")
 
 
-def _build_view(owner: OwnerRow, *, announced: bool) -> lost_runs.View:
-    return lost_runs.View(
+def _build_view(owner: OwnerRow, *, announced: bool) -> lost_runs.LostRunView:
+    return lost_runs.LostRunView(
         owner.run_status,
         owner.recovery_attempts,
         owner.cancel_requested,

@@ -78,7 +78,7 @@ class ParentScope:
         key = admission.validate_idempotency_key(key)
         return spec, None if key is None else _scope_idempotency_key(parent, key)
 
-    def describe_parent(self, rules: admission.Rules) -> Parent:
+    def describe_parent(self, rules: admission.AdmissionRules) -> Parent:
         """Return the limits on this run's child sessions."""
         repository = read_repository(self.store.repositories, self.own)
         return Parent(
@@ -97,7 +97,7 @@ class ParentScope:
         clock: Clock,
         ids: Ids,
         agents: Callable[[str], frozenset[str]],
-        rules: admission.Rules,
+        rules: admission.AdmissionRules,
     ) -> tuple[Session, bool]:
         """Create a child session, and return it with whether the idempotency key was already used.
 

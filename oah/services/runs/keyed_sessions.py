@@ -38,7 +38,7 @@ class KeyedSessions:
     workspace_id: WorkspaceId
     key: str
     spec: SessionSpec
-    rules: admission.Rules
+    rules: admission.AdmissionRules
     prepare: Callable[[SessionSpec], Session]
     update_idle: Callable[[Session, Mapping[str, Any]], Session]
 

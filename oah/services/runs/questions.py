@@ -27,7 +27,7 @@ class QuestionService:
     question_store: QuestionStore
     run_store: RunStore
     broker: Broker
-    rules: admission.Rules
+    rules: admission.AdmissionRules
     inside: RunCaller
 
     def question(self) -> Step | None:

@@ -61,7 +61,7 @@ def prepare(
     *,
     workspace_id: WorkspaceId,
     agents: Callable[[str], frozenset[str]] | None,
-    rules: admission.Rules,
+    rules: admission.AdmissionRules,
     use_defaults: bool = True,
     by: str = "",
 ) -> Session:
@@ -113,7 +113,9 @@ def prepare(
     return session
 
 
-def _check_delegates(session: Session, agents: Callable[[str], frozenset[str]] | None, rules: admission.Rules) -> None:
+def _check_delegates(
+    session: Session, agents: Callable[[str], frozenset[str]] | None, rules: admission.AdmissionRules
+) -> None:
     _require_free_server_name(session)
     for name in session.options.get("delegate_to", ()):
         switch_agent(session, _resolve_lane(SessionSpec(agent=name), agents).profile, rules)
@@ -160,7 +162,7 @@ def update(
     session: Session,
     changes: Mapping[str, Any],
     *,
-    rules: admission.Rules,
+    rules: admission.AdmissionRules,
     by: str,
     only_if_idle: bool = False,
 ) -> Session:
@@ -183,7 +185,9 @@ def update(
     return updated
 
 
-def _check_settings(store: Store, session: Session, columns: Mapping[str, Any], rules: admission.Rules) -> None:
+def _check_settings(
+    store: Store, session: Session, columns: Mapping[str, Any], rules: admission.AdmissionRules
+) -> None:
     """Apply the rules for a new session to the settings that an update names."""
     after = apply_columns(session, columns)
     chosen = {name: value for name, value in columns.get("options", {}).items() if value is not None}
@@ -201,7 +205,7 @@ def _check_settings(store: Store, session: Session, columns: Mapping[str, Any], 
         require_usable_secrets(store.repositories, after)
 
 
-def validate_fields(changes: Mapping[str, Any], rules: admission.Rules) -> dict[str, Any]:
+def validate_fields(changes: Mapping[str, Any], rules: admission.AdmissionRules) -> dict[str, Any]:
     """Validate user-supplied session fields. Raises `InvalidRequest` or `PayloadTooLarge`."""
     for name, value in changes.items():
         if value is None:

@@ -33,7 +33,7 @@ class StepService:
 
     store: Store
     broker: Broker
-    rules: admission.Rules
+    rules: admission.AdmissionRules
     inside: RunCaller
 
     def begin(self, kind: str, name: str, *, timeout: float | None, data: Mapping[str, Any]) -> Step:

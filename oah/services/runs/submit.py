@@ -43,7 +43,7 @@ def prepare(
     *,
     session_id: SessionId,
     workspace_id: WorkspaceId,
-    rules: admission.Rules,
+    rules: admission.AdmissionRules,
     idempotency_key: str | None = None,
     by: str = "",
     parent: ParentAttempt | None = None,
@@ -108,7 +108,7 @@ def prepare(
     )
 
 
-def check_agent_options(spec: RunSpec, rules: admission.Rules, get_session: Callable[[], Session]) -> None:
+def check_agent_options(spec: RunSpec, rules: admission.AdmissionRules, get_session: Callable[[], Session]) -> None:
     """Raise `InvalidRequest` if the session cannot honour the run's options. Most runs need no lookup."""
     options = spec.options
     if spec.publish is not None:
@@ -124,7 +124,7 @@ def check_agent_options(spec: RunSpec, rules: admission.Rules, get_session: Call
         require_support(agent, options, rules.agent_options.get(agent))
 
 
-def _require_enforceable_limit(spec: RunSpec, rules: admission.Rules, session: Session) -> None:
+def _require_enforceable_limit(spec: RunSpec, rules: admission.AdmissionRules, session: Session) -> None:
     """Refuse a limit that the worker would refuse. Only workers may know a profile, or a private server's keys."""
     if spec.on_busy is OnBusy.STEER:
         raise InvalidRequest("max_tokens and max_cost_usd cannot be combined with on_busy=steer")
@@ -139,7 +139,7 @@ def _dump_retry(spec: RunSpec) -> dict[str, Any] | None:
     return None if spec.retry is None else spec.retry.model_dump(exclude_none=True)
 
 
-def _build_metadata(spec: RunSpec, rules: admission.Rules) -> Mapping[str, Any]:
+def _build_metadata(spec: RunSpec, rules: admission.AdmissionRules) -> Mapping[str, Any]:
     """Validate metadata, rejecting the reserved key so that forwarded metadata cannot enable commands."""
     if not (spec.metadata or spec.command):
         return {}

@@ -65,8 +65,8 @@ class ScaleRules:
     pool: str = "default"
     every: timedelta = timedelta(seconds=5)
     """Interval between policy evaluations. Each is one sample in the policy's windows."""
-    scaling: scaling.Rules = field(default_factory=scaling.Rules)
-    shrinking: scale_down.Rules = field(default_factory=scale_down.Rules)
+    scaling: scaling.SizingRules = field(default_factory=scaling.SizingRules)
+    shrinking: scale_down.ScaleDownRules = field(default_factory=scale_down.ScaleDownRules)
     drain: DrainOptions = field(default_factory=DrainOptions)
 
 

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.policy.scaling import pod_start
-from oah.core.policy.scaling.sizing import Decision, History, Reason, Rules, Signals
+from oah.core.policy.scaling.sizing import Decision, History, Reason, Signals, SizingRules
 from oah.errors import OahError
 from oah.ports.clock import Ids
 from oah.ports.store.fleet.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome, ScalingStore
@@ -28,7 +28,7 @@ UNAPPLIED_OUTCOMES = (ScaleOutcome.FAILED, ScaleOutcome.HELD)
 
 
 def serialize_inputs(
-    view: PoolView, signals: Signals, decision: Decision, rules: Rules, *, staying: int
+    view: PoolView, signals: Signals, decision: Decision, rules: SizingRules, *, staying: int
 ) -> dict[str, Any]:
     """Serialize the policy's inputs and computed pressures. `staying` is the size without departing workers."""
     counts = {name: value for name, value in asdict(signals).items() if name not in _DURATIONS}

@@ -55,7 +55,7 @@ class ScheduleService:
     times: CronTimes
     changes: ChangeFirings
     epoch: Callable[[], EpochId | None]
-    rules: admission.Rules = field(default_factory=admission.Rules)
+    rules: admission.AdmissionRules = field(default_factory=admission.AdmissionRules)
     limits: SubmitLimits = field(default_factory=SubmitLimits)
     agents: Callable[[str], frozenset[str]] | None = None
 

@@ -15,7 +15,7 @@ from itertools import count
 
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
-from oah.core.policy.runs.schedules import FiringPlan, Rules, View, plan_firing
+from oah.core.policy.runs.schedules import FiringPlan, ScheduleRules, ScheduleView, plan_firing
 from oah.errors import InvalidRequest, NotFound, RequestError
 from oah.ports.store.changes import DueChange
 from oah.ports.store.runs.schedules import DueRun, DueSchedule
@@ -56,7 +56,7 @@ class CronScheduler:
 
     service: ScheduleService
     telemetry: Telemetry
-    rules: Rules = field(default_factory=Rules)
+    rules: ScheduleRules = field(default_factory=ScheduleRules)
     backlog: Backlog = field(default_factory=Backlog)
 
     def __call__(self, should_continue: Callable[[], bool] = lambda: True) -> bool:
@@ -86,7 +86,7 @@ class CronScheduler:
                 schedule, [build_refused_firing(schedule, schedule.next_at, error)], None, following=None
             )
             return
-        view = View(
+        view = ScheduleView(
             schedule.next_at, max(latest, schedule.next_at), since, schedule.overlap, self._get_previous_status(found)
         )
         decision = plan_firing(view, self.rules)
@@ -133,7 +133,7 @@ class CronScheduler:
         except NotFound:
             return None
 
-    def _summarize_missed(self, schedule: Schedule, decision: FiringPlan, view: View) -> list[Firing]:
+    def _summarize_missed(self, schedule: Schedule, decision: FiringPlan, view: ScheduleView) -> list[Firing]:
         if decision.missed is None:
             return []
         last = view.latest if decision.fire is None and decision.skip is None else None

@@ -43,7 +43,7 @@ class WatchService:
     access: ForgeAccess
     clock: Clock
     ids: Ids
-    rules: admission.Rules
+    rules: admission.AdmissionRules
     agents: Callable[[str], frozenset[str]] | None = None
 
     def start(self, workspace_id: WorkspaceId, name: str, spec: WatchSpec, *, by: str) -> StartedWatch:

@@ -16,7 +16,7 @@ from oah.core.model.watches.watch import Proposal, SessionFacts, Thread, Watch
 from oah.core.policy.watches import automatic_reviews, findings, requests, reviews
 from oah.core.policy.watches import decision as policy
 from oah.core.policy.watches.budget import Priority, find_shortage
-from oah.core.policy.watches.view import View
+from oah.core.policy.watches.view import ThreadView
 from oah.errors import AgentError
 from oah.ports.forge_projects import Project
 from oah.services.watches.setbacks import Setbacks
@@ -68,9 +68,9 @@ class Observer:
         if item.ref.is_issue and login in item.assignees:
             self.item = requests.address(item, login, self._project.find_assignment(item.ref, login), since=since)
 
-    def view(self, thread: Thread, session: SessionFacts, reviewer: SessionFacts, linked: Thread | None) -> View:
+    def view(self, thread: Thread, session: SessionFacts, reviewer: SessionFacts, linked: Thread | None) -> ThreadView:
         """Return the facts that need no request."""
-        return View(
+        return ThreadView(
             thread=thread,
             item=self.item,
             now=self._now,
@@ -85,7 +85,7 @@ class Observer:
             console_url=self._console_url,
         )
 
-    def add_stops(self, view: View) -> View:
+    def add_stops(self, view: ThreadView) -> ThreadView:
         """Add the writers among the authors of the requests, as far as the forge tells, if one of those is a stop."""
         candidates = requests.list_candidates(self.item, view.thread, self._watch.since)
         writers: set[Person] = set()
@@ -94,7 +94,7 @@ class Observer:
                 writers |= self.find_writers([candidate.author])
         return replace(view, writers=frozenset(writers))
 
-    def complete(self, view: View) -> View:
+    def complete(self, view: ThreadView) -> ThreadView:
         """Add the forge's facts that the thread's next decision needs."""
         item, thread, session = self.item, view.thread, view.session
         candidates = requests.list_candidates(item, thread, self._watch.since)
@@ -145,7 +145,7 @@ class Observer:
         comments = (replace(each, is_resolved=True) if each.discussion in resolved else each for each in item.comments)
         return replace(item, comments=tuple(comments))
 
-    def _add_review_facts(self, view: View) -> View:
+    def _add_review_facts(self, view: ThreadView) -> ThreadView:
         if automatic_reviews.has_new_commit(view):
             author = self.find_writers([self.item.author])
             is_old = bool(author) and automatic_reviews.predates_trigger(view)
@@ -173,7 +173,7 @@ class Observer:
         """The head's changes. If the forge refuses to show them, posting the review reports that."""
         return self.try_optional("diff", partial(self._project.read_diff, self.item.ref, self.item.head))
 
-    def _add_history(self, view: View) -> View:
+    def _add_history(self, view: ThreadView) -> ThreadView:
         """Add the facts that an issue needs before its session starts."""
         revisions = self.list_revisions(self.item)
         people = (self.item.author, *(each.editor for each in revisions if each.editor))
@@ -185,7 +185,7 @@ class Observer:
             has_open_pull_request=pull_request is not None and pull_request.state == "open",
         )
 
-    def _add_checks(self, view: View) -> View:
+    def _add_checks(self, view: ThreadView) -> ThreadView:
         checked = replace(view, checks=self._list_checks(self.item.head) or ())
         if not policy.list_failures(checked):
             return checked

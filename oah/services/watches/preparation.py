@@ -27,7 +27,7 @@ class SessionPreparer:
     store: Store
     clock: Clock
     ids: Ids
-    rules: admission.Rules
+    rules: admission.AdmissionRules
 
     def prepare(self, watch: Watch, item: Item, action: Submit, *, by: str) -> Session:
         """Return the unsaved session for a run. Raises `RequestError`."""

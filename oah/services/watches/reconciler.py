@@ -16,7 +16,17 @@ from oah.core.model.watches.forge import Comment, Item, ItemRef, Person, PullSum
 from oah.core.model.watches.watch import Proposal, Thread, Watch
 from oah.core.policy.watches import decision as policy
 from oah.core.policy.watches import reading
-from oah.core.policy.watches.view import CloseSession, Edit, Execute, Post, Record, RequestReview, Resolve, Submit, View
+from oah.core.policy.watches.view import (
+    CloseSession,
+    Edit,
+    Execute,
+    Post,
+    Record,
+    RequestReview,
+    Resolve,
+    Submit,
+    ThreadView,
+)
 from oah.errors import AgentError, Forbidden, InvalidRequest, PayloadTooLarge
 from oah.ports.forge_projects import Project
 from oah.ports.store.watches import ThreadStore
@@ -95,7 +105,7 @@ class ThreadReconciler:
             self.threads.save_thread(watch, replace(view.thread, seen=seen))
         return reading.find_next_delay(view)
 
-    def _settle(self, watch: Watch, project: Project, observer: Observer, thread: Thread) -> View | None:
+    def _settle(self, watch: Watch, project: Project, observer: Observer, thread: Thread) -> ThreadView | None:
         """Apply actions until none is due, and return the last view. Return None if some may be left."""
         is_complete = not observer.errors
         for _ in range(_MAX_ACTIONS):
@@ -117,7 +127,7 @@ class ThreadReconciler:
             thread = saved
         return None
 
-    def _observe(self, watch: Watch, observer: Observer, thread: Thread) -> View:
+    def _observe(self, watch: Watch, observer: Observer, thread: Thread) -> ThreadView:
         reader = self.sessions.reader
         session = reader.read(thread.session_id, None if thread.review else thread.run_id)
         reviewer = reader.read(thread.review.session_id if thread.review else None, thread.run_id)
@@ -129,7 +139,7 @@ class ThreadReconciler:
         watch: Watch,
         project: Project,
         observer: Observer,
-        view: View,
+        view: ThreadView,
         action: Record | Submit | CloseSession | Execute | RequestReview | Resolve,
     ) -> Thread | None:
         match action:
@@ -178,7 +188,9 @@ class ThreadReconciler:
                 raise
             log.warning("cannot request a review of %s of %s: %s", action.thread.ref, watch.name, error.message)
 
-    def _submit(self, watch: Watch, project: Project, observer: Observer, view: View, action: Submit) -> Thread | None:
+    def _submit(
+        self, watch: Watch, project: Project, observer: Observer, view: ThreadView, action: Submit
+    ) -> Thread | None:
         """Submit a run. A full queue or a closed session raises, so that a later poll tries again."""
         session_id = None if action.is_review else action.thread.session_id
         received = {} if session_id is None else self.sessions.reader.read_received(session_id)
@@ -203,7 +215,7 @@ class ThreadReconciler:
         watch: Watch,
         project: Project,
         observer: Observer,
-        view: View,
+        view: ThreadView,
         action: Post | Edit,
     ) -> Thread | None:
         """Post or edit a comment. A refusal is added to the observer's errors if a later poll will try again."""

@@ -29,7 +29,7 @@ from oah.core.policy.watches import change_repairs
 from oah.core.policy.watches.prompts import find_last_reviewed
 from oah.core.policy.watches.requests import DESCRIPTION_KEY, has_explicit
 from oah.core.policy.watches.setup import list_script_agents
-from oah.core.policy.watches.view import Submit, View, digest
+from oah.core.policy.watches.view import Submit, ThreadView, digest
 from oah.core.specs.run import RunSpec
 from oah.errors import Conflict, Forbidden, InvalidRequest, LeaseError, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
@@ -57,7 +57,7 @@ class WatchedSessions:
     clock: Clock
     ids: Ids
     epoch: Callable[[], EpochId | None]
-    rules: admission.Rules
+    rules: admission.AdmissionRules
     limits: SubmitLimits
     reader: SessionReader
 
@@ -131,7 +131,7 @@ class WatchedSessions:
             submit.enqueue_accepted(self.broker, self.store, self.epoch(), [stored[1]])
         return stored[0]
 
-    def record_checks(self, watch: Watch, view: View) -> None:
+    def record_checks(self, watch: Watch, view: ThreadView) -> None:
         """Keep the checks of one of OAH's pull requests for the table of tasks. During a run, they are not read."""
         if view.thread.is_surveyed and view.item.state == "open":
             counts = None if view.session.busy else count_checks(view.checks)

@@ -17,8 +17,8 @@ from oah.core.policy.webhooks.delivery import (
     AbandonDelivery,
     Delivered,
     DeliveryDecision,
+    DeliveryRules,
     RetryDelivery,
-    Rules,
     compute_endpoint_backoff,
     evaluate_delivery,
 )
@@ -46,7 +46,7 @@ class DeliverWebhook:
     clock: Clock
     ids: Ids
     telemetry: Telemetry
-    rules: Rules = field(default_factory=Rules)
+    rules: DeliveryRules = field(default_factory=DeliveryRules)
     at_once: int = 16
     version: str = "0"
     console_url: str = ""

@@ -31,7 +31,7 @@ MAX_SECRET_OVERLAP = timedelta(days=30)
 class Limits:
     """Allowed webhook destinations and the default request timeout."""
 
-    addresses: egress.Rules = field(default_factory=egress.Rules)
+    addresses: egress.EgressRules = field(default_factory=egress.EgressRules)
     timeout: timedelta = timedelta(seconds=10)
 
 

@@ -52,7 +52,7 @@ class RoomMeter:
         others = self._find_limits(replace(view, waiting_limit=view.waiting))
         return Crowding({workspace_id: counts[workspace_id] for workspace_id in charges}, others)
 
-    def _find_limits(self, view: capacity.View) -> dict[str, Room]:
+    def _find_limits(self, view: capacity.CapacityView) -> dict[str, Room]:
         return {profile: room for profile, room in self._compute_rooms(view).items() if room.limit}
 
     def count_fitting_agents(self, profiles: Iterable[str]) -> dict[str, int]:
@@ -79,7 +79,7 @@ class RoomMeter:
         """Return the number of slots that a run of the profile occupies."""
         return self._shares.weight(profile)
 
-    def _compute_rooms(self, view: capacity.View) -> dict[str, Room]:
+    def _compute_rooms(self, view: capacity.CapacityView) -> dict[str, Room]:
         profiles = (lane.profile for lane in self._context.served_lanes)
         rooms = {
             each: capacity.compute_room(view, weight=self.weight(each), expected_bytes=self.memory.expected_bytes(each))
@@ -89,9 +89,9 @@ class RoomMeter:
             return rooms
         return {each: room if each == large or not room.runs else Room(0, Limit.MEMORY) for each, room in rooms.items()}
 
-    def _read_view(self) -> capacity.View:
+    def _read_view(self) -> capacity.CapacityView:
         rules, waiting = self._context.rules, self._waiting.load
-        return capacity.View(
+        return capacity.CapacityView(
             slots=rules.slots,
             used=self._slots.used,
             waiting=waiting,

@@ -18,7 +18,7 @@ from typing import Any, Protocol
 
 from oah.core.model.dispatch.lane import Lane
 from oah.core.policy.fleet.pressure import Pressure, Resource, Usage, evaluate_pressure
-from oah.core.policy.scaling.sizing import Decision, History, Rules, Signals, decide
+from oah.core.policy.scaling.sizing import Decision, History, Signals, SizingRules, decide
 from oah.errors import LeaseError, Unavailable
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
@@ -193,7 +193,7 @@ class SlotScaler:
         if decision.desired != size:
             self._resize(size, decision, signals, now)
 
-    def _build_rules(self, now: float, size: int, needed: int) -> Rules:
+    def _build_rules(self, now: float, size: int, needed: int) -> SizingRules:
         """Build the scaling rules for this pass.
 
         The minimum is the recent peak usage, which is the only damping. Pressure prevents growth, and a cordon limits
@@ -207,7 +207,7 @@ class SlotScaler:
         more = 0 if self.pressure else rules.slots if self.is_accepting() else needed
         maximum = min(max(size, more), rules.slots)
         minimum = min(max(rules.min_open_slots, recently_used), maximum)
-        return Rules(
+        return SizingRules(
             minimum=minimum,
             maximum=maximum,
             up_window=1,

@@ -53,7 +53,7 @@ class SleepTimer:
                     self.waiting.end(assignment, sleep=Sleep(call, has_hooks=bool(hooks)))
 
     def _is_due(self, turn: SuspendedTurn) -> bool:
-        view = sleep.View(
+        view = sleep.SleepView(
             waited=timedelta(seconds=self.context.clock.monotonic() - turn.since),
             portable=turn.is_portable(),
             memory_pressure=self.memory_pressure(),

@@ -14,7 +14,7 @@ from datetime import timedelta
 
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.policy.dispatch.claim_order import Order, View, build_claim_order
+from oah.core.policy.dispatch.claim_order import ClaimOrderView, Order, build_claim_order
 from oah.core.policy.fleet.capacity import count_excess_waiting
 from oah.core.policy.fleet.waiting_charges import ClaimLimit, limit_claim
 from oah.core.policy.scaling.single_use import prefer_begun_work
@@ -241,7 +241,7 @@ class Claimer:
             plan = self._plan_claim(share, want)
             sessions = plan.sessions
             self._passed_over = bool(plan.barred)
-            view = View(share.lanes, want, can_take_suspect, self.takes_released)
+            view = ClaimOrderView(share.lanes, want, can_take_suspect, self.takes_released)
             order = build_claim_order(view, self._context.claim_rules, counter=self._claim_count)
             if order:
                 order, sessions = self._limit_claim(order, sessions)

@@ -97,7 +97,7 @@ class SessionAccess:
     secrets: Secrets
     providers: ProviderAccess
     networks: NetworkAccess
-    answer_rules: Callable[[Session], auto_answer.Rules]
+    answer_rules: Callable[[Session], auto_answer.AnswerRules]
 
     def open(
         self,

@@ -22,7 +22,7 @@ from oah.core.policy.delegation import texts
 from oah.core.policy.delegation.merges import EditLimits, is_withheld
 from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait, TimeIsUp, WaitEnd
 from oah.core.policy.delegation.workplace import list_shared_environments
-from oah.core.policy.runs.auto_answer import Rules
+from oah.core.policy.runs.auto_answer import AnswerRules
 from oah.core.policy.sessions.path_rules import Original, anchor_in_copy
 from oah.errors import AgentError, Conflict, LeaseError, OahError, RequestError, Unavailable
 from oah.ports.agent import TurnStatus
@@ -58,7 +58,7 @@ class DelegationServices:
     ids: Ids
     exchanges: OpenExchange
     directories: LocalDirectories
-    answer_rules: Callable[[Session], Rules]
+    answer_rules: Callable[[Session], AnswerRules]
     telemetry: Telemetry
 
 

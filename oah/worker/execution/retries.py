@@ -14,7 +14,7 @@ from datetime import timedelta
 from oah.core.model.runs.retry import NO_RETRY_OVERRIDES, RetryOptions
 from oah.core.model.runs.retry_schema import parse_retry_options
 from oah.core.model.runs.run import Run
-from oah.core.policy.runs.retry import GiveUp, Retry, Rules, View, allow_pacing, apply_retry_options, decide
+from oah.core.policy.runs.retry import GiveUp, Retry, RetryRules, RetryView, allow_pacing, apply_retry_options, decide
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import RetryPlan, Settlement
 
@@ -25,14 +25,14 @@ log = logging.getLogger(__name__)
 class RetryPlanner:
     """Applies the retry policy. `rules` returns a profile's rules, and `chance` a random number from 0 to 1."""
 
-    rules: Callable[[str], Rules]
+    rules: Callable[[str], RetryRules]
     chance: Callable[[], float]
 
     def __call__(self, settlement: Settlement, run: Run, profile: str, *, left: timedelta | None) -> Settlement:
         """Add a retry plan to the settlement if one applies. `left` is the time until the run's deadline."""
         rules = apply_retry_options(self.rules(profile), _get_retry_options(run))
         error = settlement.outcome.error
-        view = View(
+        view = RetryView(
             status=settlement.outcome.status,
             error_code=None if error is None else error.code,
             failed_attempts=run.failed_attempts,

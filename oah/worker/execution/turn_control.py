@@ -168,7 +168,7 @@ class AttemptControl:
         activity = (self.lease.last_activity_at, self._steps.last_report_at)
         return min([seen, *(timedelta(seconds=max(now - at, 0.0)) for at in activity if at is not None)])
 
-    def answer(self, question: Question, rules: auto_answer.Rules = auto_answer.ASK_ALWAYS) -> str | None:
+    def answer(self, question: Question, rules: auto_answer.AnswerRules = auto_answer.ASK_ALWAYS) -> str | None:
         """Return an automatic answer and queue its event, or return None if a person must answer."""
         decision = auto_answer.decide(question, rules)
         if isinstance(decision, auto_answer.AskUser):
@@ -199,7 +199,7 @@ class AgentControl:
     """Implements `TurnControl` for one turn of the agent. `is_abandoned` cancels the turn, but not its run."""
 
     attempt: AttemptControl
-    answer_rules: auto_answer.Rules
+    answer_rules: auto_answer.AnswerRules
     shows_output: bool = True
     is_abandoned: bool = False
 

@@ -43,7 +43,7 @@ _MAX_DECLINED = 50
 class TurnRunner:
     """Builds and sends the requests of turns."""
 
-    answer_rules: Callable[[Session], auto_answer.Rules]
+    answer_rules: Callable[[Session], auto_answer.AnswerRules]
     records: ExecRecords
     replies: ReplyValidator
     ladder: KillEscalation

@@ -22,7 +22,7 @@ from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.schedule import Firing, FiringOutcome, Overlap, Schedule
 from oah.core.model.sessions.session import SessionState
 from oah.core.policy.access import admission
-from oah.core.policy.runs.schedules import Rules
+from oah.core.policy.runs.schedules import ScheduleRules
 from oah.errors import Conflict, LimitReached, NotFound, Unavailable
 from oah.ports.store.protocol import RunFilter, SubmitLimits
 from oah.ports.store.runs.schedules import NewSchedule
@@ -62,7 +62,9 @@ def scheduler(store_driver: StoreDriver) -> Callable[[float], ScheduleService]:
             "ids": SystemIds(),
             "epoch": lambda: None,
         }
-        submitter = ChangeSubmitter(**shared, telemetry=NullTelemetry(), rules=admission.Rules(), limits=SubmitLimits())
+        submitter = ChangeSubmitter(
+            **shared, telemetry=NullTelemetry(), rules=admission.AdmissionRules(), limits=SubmitLimits()
+        )
         return ScheduleService(**shared, times=CronSimTimes(), changes=build_firings(submitter))
 
     return make
@@ -80,7 +82,7 @@ def schedule_request(**more: Any) -> ScheduleRequest:
 
 
 def fire(scheduler: ScheduleService, *, catch_up: float = 60) -> None:
-    CronScheduler(scheduler, NullTelemetry(), Rules(timedelta(seconds=catch_up)))()
+    CronScheduler(scheduler, NullTelemetry(), ScheduleRules(timedelta(seconds=catch_up)))()
 
 
 def overdue(store_driver: StoreDriver, schedule: Schedule, *, minutes: int = 0) -> datetime:
@@ -471,7 +473,7 @@ def test_backlogged_schedules_are_not_marked_missed(
             return now + timedelta(seconds=next(passed)), due
 
     leader = CronScheduler(
-        replace(own_scheduler, store=Slow(store_driver.store)), NullTelemetry(), Rules(timedelta(seconds=90))
+        replace(own_scheduler, store=Slow(store_driver.store)), NullTelemetry(), ScheduleRules(timedelta(seconds=90))
     )  # type: ignore[arg-type]
     assert [leader(), leader(), leader()] == [True, True, False]
     assert [outcomes(store_driver, each) for each in made] == [[FiringOutcome.SUBMITTED]] * 5 + [[]]

@@ -14,7 +14,7 @@ import httpx
 import pytest
 from click.testing import CliRunner
 
-from oah.api.routes import events
+from oah.api.routes.work import events
 from oah.api.streaming import events as stream
 from oah.cli.main import oah
 from oah.client import OwnRun

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.services.runs import sessions
 
@@ -49,4 +49,6 @@ def test_options_change_only_between_runs(apis):
 def test_unsupported_option_is_refused(apis):
     stored = apis.store.sessions.get_session(apis.client().create_session("shell")["id"], None)
     with pytest.raises(InvalidRequest, match="does not support model"):
-        sessions.update(apis.store, None, stored, {"model": "x"}, rules=Rules(agent_options={"shell": ()}), by="test")
+        sessions.update(
+            apis.store, None, stored, {"model": "x"}, rules=AdmissionRules(agent_options={"shell": ()}), by="test"
+        )

@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from oah.bus import Caller
 from oah.cli.commands.work.run_batch import parse_batch
 from oah.cli.main import oah
-from oah.cli.spec_options import to_submit_arguments
+from oah.cli.parsing.spec_options import to_submit_arguments
 from oah.client.own_run import OwnRun
 from oah.core.model.messaging.bus import AGENTS, InboxState
 from oah.core.policy.messaging.bus import Signer, decode_frame, encode_frame

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from sqlalchemy import Engine, event
 
-from oah.api.routes import delegation
+from oah.api.routes.work import delegation
 from oah.core.model.ids import SessionId
 from tests.support.harnesses.delegation import call_tool
 

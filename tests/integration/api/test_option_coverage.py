@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.main import oah
-from oah.cli.spec_options import RUN_OPTIONS, SESSION_OPTIONS
+from oah.cli.parsing.spec_options import RUN_OPTIONS, SESSION_OPTIONS
 from oah.core.parsing.git_url import name_or_url
 from tests.support.harnesses.entry_points import Submitted, read_stored, stop_at_waits
 

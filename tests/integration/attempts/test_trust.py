@@ -5,7 +5,7 @@ import pytest
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.sessions.project_config import ProjectFile
 from oah.core.options import NEEDS_RELEASE
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.specs.run import RunSpec
 from oah.ports.store.protocol import SubmitLimits
 from oah.services.runs import submit
@@ -64,7 +64,7 @@ def find_hold(site):
 def release(site, commit, *, by="watch:shop:ann"):
     fields = {"publish": {"pull_request": True, "skip_agent": True}, "metadata": {"oah.watch": {"releases": commit}}}
     spec, resources = RunSpec.parse({"input": "Push", **fields}), site.resources
-    shared = {"session_id": site.session, "workspace_id": DEFAULT_WORKSPACE, "rules": Rules(), "by": by}
+    shared = {"session_id": site.session, "workspace_id": DEFAULT_WORKSPACE, "rules": AdmissionRules(), "by": by}
     run = submit.prepare(site.store.runs, resources.clock, resources.ids, spec, **shared)
     accepted = site.store.submissions.submit([run], limits=SubmitLimits())
     submit.enqueue_accepted(resources.broker, site.store, site.store.recovery.current_epoch(), accepted)

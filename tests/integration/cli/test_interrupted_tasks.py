@@ -9,8 +9,8 @@ import pytest
 from oah.cli.commands.start import execute
 from oah.cli.commands.start.exec_options import ExecOptions
 from oah.cli.commands.work.run_steps import _by_run_or_session
-from oah.cli.connection import Connection
-from oah.cli.interrupted_tasks import list_tasks
+from oah.cli.server_access.connection import Connection
+from oah.cli.tasks.interrupted_tasks import list_tasks
 from oah.runtime.exec_records import ExecRecords
 
 pytestmark = pytest.mark.parametrize("shared_api", ["sqlite"], indirect=True)

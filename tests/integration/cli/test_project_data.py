@@ -17,11 +17,11 @@ from click.testing import CliRunner
 from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.sql.store import open_store
 from oah.bootstrap.isolation.sandbox import build_sandbox
-from oah.cli.connection import load_client_settings
 from oah.cli.data.last_sessions import LastSessions
 from oah.cli.data.location import find_moves
 from oah.cli.data.placement import load_server_settings
 from oah.cli.main import oah
+from oah.cli.server_access.connection import load_client_settings
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.home import Worktree

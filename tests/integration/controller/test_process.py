@@ -23,7 +23,7 @@ from oah.controller.queue_duties import QueueDuties
 from oah.core.model.dispatch.epoch import EpochState
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import Placement
-from oah.core.policy.recovery.lost_runs import Override, Rules, Strategy
+from oah.core.policy.recovery.lost_runs import Override, RecoveryRules, Strategy
 from oah.errors import Unavailable
 from oah.ports.election import Election
 from oah.ports.telemetry import NullTelemetry
@@ -44,7 +44,7 @@ SECOND = timedelta(seconds=1)
 LEASE = 6 * SECOND
 LEADER_LEASE = timedelta(seconds=3)
 RULES = ControllerConfig(
-    Rules(Strategy.REQUEUE_RUNNING),
+    RecoveryRules(Strategy.REQUEUE_RUNNING),
     lease=LEASE,
     margin=LEASE / 6,
     leader_lease=LEADER_LEASE,
@@ -276,9 +276,9 @@ def test_the_rules_come_from_the_settings() -> None:
     settings = Settings(lease_seconds=6, stale_run_recovery_max_attempts=7)
     rules = build_controller_config(settings)
     assert (rules.lease, rules.margin) == (timedelta(seconds=6), timedelta(seconds=1))
-    assert rules.recovery == Rules(Strategy.FAIL, 7)
+    assert rules.recovery == RecoveryRules(Strategy.FAIL, 7)
     rules = build_controller_config(Settings(redis_url="redis://somewhere"))
-    assert rules.recovery == Rules(Strategy.REQUEUE_RUNNING, 3)
+    assert rules.recovery == RecoveryRules(Strategy.REQUEUE_RUNNING, 3)
     assert rules.leader_lease == timedelta(seconds=15)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from oah.adapters.homes.ignored_files import copy_ignored
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.cli.local_checkout import apply_patch
+from oah.cli.repositories.local_checkout import apply_patch
 from oah.core.policy.delegation.workplace import find_base
 from tests.support.harnesses.file_exchange import Pair
 from tests.support.samples.git_repos import create_repository, git

@@ -8,9 +8,9 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.commands.work import diffs
-from oah.cli.connection import Connection
-from oah.cli.local_checkout import apply_patch
-from oah.cli.local_worktree import LocalWorktree
+from oah.cli.repositories.local_checkout import apply_patch
+from oah.cli.repositories.local_worktree import LocalWorktree
+from oah.cli.server_access.connection import Connection
 from oah.errors import Conflict, NotFound
 from tests.support.samples.git_repos import create_repository, git
 

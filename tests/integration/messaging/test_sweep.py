@@ -9,7 +9,7 @@ import pytest
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.messaging.message import Sender
 from oah.core.model.runs.run import RunStatus
-from oah.core.policy.messaging.wake import Rules
+from oah.core.policy.messaging.wake import WakeRules
 from oah.ports.telemetry import NullTelemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.messaging.wake import AgentMessageSweep, AgentNotifier, wake
@@ -30,7 +30,7 @@ def broker() -> Scripted:
 
 def tend(mail: AgentMail, redis: Scripted) -> tuple[AgentMessageSweep, DecisionLog]:
     decisions = DecisionLog(ManualClock())
-    rules = Rules(pause=timedelta(0), failures=1)
+    rules = WakeRules(pause=timedelta(0), failures=1)
     made = AgentMessageSweep(mail.store, redis, NullTelemetry(), decisions, rules, timedelta(minutes=1))  # type: ignore[arg-type]
     return made, decisions
 

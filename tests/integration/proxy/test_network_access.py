@@ -13,7 +13,7 @@ from oah.api.schemas.options import session_option_fields
 from oah.core.model.providers.provider_rules import ProviderKind
 from oah.core.model.storage.home import HomeRules
 from oah.core.parsing.secret_mask import RUN_KEY_MASK
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.specs.session import SessionSpec
 from oah.errors import AgentError, Forbidden, Unavailable
 from oah.services.runs.children import ChildRunRules, load_parent_scope
@@ -114,7 +114,7 @@ def test_agent_can_only_narrow_the_lists_of_a_child_session(site):
     repository = {"url": "https://git.test/a.git", "setup_hosts": ["b.test"]}
     parent = site.begin("a", allowed_hosts=["a.test"], repository=repository)
     scope = load_parent_scope(site.store, parent.fence, ChildRunRules())
-    parts = {"clock": site.context.clock, "ids": site.context.ids, "agents": None, "rules": Rules()}
+    parts = {"clock": site.context.clock, "ids": site.context.ids, "agents": None, "rules": AdmissionRules()}
 
     def create(**fields):
         return scope.create_session(SessionSpec.parse(fields), None, **parts)[0]
@@ -128,7 +128,7 @@ def test_agent_can_only_narrow_the_lists_of_a_child_session(site):
 
 def test_fork_of_a_child_session_does_not_allow_the_base_url_that_an_agent_chose(site):
     scope = load_parent_scope(site.store, site.begin("a", allowed_hosts=["a.test"]).fence, ChildRunRules())
-    parts = {"clock": site.context.clock, "ids": site.context.ids, "agents": None, "rules": Rules()}
+    parts = {"clock": site.context.clock, "ids": site.context.ids, "agents": None, "rules": AdmissionRules()}
     child, _ = scope.create_session(SessionSpec.parse({"allowed_hosts": []}), None, **parts)
     ids = SimpleNamespace(new=lambda kind: "fork")
     fork, _ = ForkSession(sessions=site.store.sessions, runs=None, snapshots=None, uploads=None, ids=ids)(

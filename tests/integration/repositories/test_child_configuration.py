@@ -9,7 +9,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.watches.watch import REPOSITORY_LABEL
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.specs.session import SessionSpec
 from oah.errors import RequestError
 from oah.services.runs.children import ChildRunRules, load_parent_scope
@@ -18,7 +18,7 @@ from tests.support.mocks import worker_doubles
 from tests.support.mocks.provider import RULES
 
 SHOP = {"name": "shop", "url": "https://git.test/shop.git"}
-AGENTS = Rules(
+AGENTS = AdmissionRules(
     agent_options={"coder": frozenset({"project_config"}), "plain": frozenset(), "shell": frozenset()},
     providers={"coder": RULES, "plain": RULES},
 )

@@ -16,7 +16,7 @@ from oah.core.model.fleet.drain import AtDeadline, DrainOptions
 from oah.core.model.fleet.rollout import Member, RolloutRules
 from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import WorkerId
-from oah.core.policy.scaling.sizing import Rules
+from oah.core.policy.scaling.sizing import SizingRules
 from oah.errors import Broken, Unavailable
 from oah.ports.store.access.audit import AuditFilter
 from oah.ports.store.fleet.scaling import ScaleOutcome
@@ -631,7 +631,7 @@ def test_unit_that_never_starts_is_removed(world: ScaleWorld) -> None:
 
 def test_a_new_leader_keeps_the_cooldown_of_the_last(world: ScaleWorld) -> None:
     world.have(busy=2, idle=2)
-    rules: Rules = replace(QUICK, down_cooldown=timedelta(seconds=60))
+    rules: SizingRules = replace(QUICK, down_cooldown=timedelta(seconds=60))
     world.ready = 2
     world.passes(world.leader(bounds(5, 5)), 1)
     world.ready = 0

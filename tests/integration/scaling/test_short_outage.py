@@ -57,7 +57,7 @@ def test_redis_flush_does_not_shrink_pool(make_world: MakeWorld) -> None:
         broker=world.broker,
         signals=PoolLoadReader(world.store.recovery, world.store.stats, world.broker, world.clock, trust=LEASE),
         target=FixedTarget(),
-        rules=ScaleRules(scaling=sizing.Rules(maximum=9, down_window=2, down_cooldown=timedelta(0))),
+        rules=ScaleRules(scaling=sizing.SizingRules(maximum=9, down_window=2, down_cooldown=timedelta(0))),
         clock=world.clock,
         ids=SystemIds(),
         telemetry=NullTelemetry(),

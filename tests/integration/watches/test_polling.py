@@ -8,7 +8,7 @@ import pytest
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import SessionState
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, InvalidRequest
@@ -29,7 +29,7 @@ def count_refusals(world):
 
 def open_by_hand(world, repo, **fields):
     """Open a pull request as `oah exec --repo --pr` does."""
-    shared = {"workspace_id": DEFAULT_WORKSPACE, "rules": Rules()}
+    shared = {"workspace_id": DEFAULT_WORKSPACE, "rules": AdmissionRules()}
     spec = SessionSpec.parse({"repository": repo.name, **fields})
     session = sessions.prepare(world.store, world.clock, world.ids, spec, agents=None, **shared)
     world.store.sessions.create_session(session)

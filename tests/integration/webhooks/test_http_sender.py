@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from oah.adapters.http.sender import HttpCoreSender
-from oah.core.policy.isolation.egress import Rules
+from oah.core.policy.isolation.egress import EgressRules
 from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
 from tests.support.mocks.receiver import NAME, Receiver, receiving, status
 
-OPEN = HttpCoreSender(Rules(allow_private=True))
-STRICT = HttpCoreSender(Rules())
+OPEN = HttpCoreSender(EgressRules(allow_private=True))
+STRICT = HttpCoreSender(EgressRules())
 
 
 def failed(answer: HttpResponse | HttpFailure) -> HttpFault:
@@ -143,7 +143,7 @@ def test_tls_sends_sni_and_verifies_certificate(
 ) -> None:
     receiver, trusting = tls_receiver
     resolve(monkeypatch, ["127.0.0.1"])
-    sender = HttpCoreSender(Rules(allow_private=True), tls=trusting)
+    sender = HttpCoreSender(EgressRules(allow_private=True), tls=trusting)
     assert answered(sender.send(HttpRequest(f"https://{NAME}:{receiver.port}/", b""))).status == 204
     assert receiver.names == [NAME]
     assert receiver.got[0].headers["host"] == f"{NAME}:{receiver.port}"

@@ -13,7 +13,7 @@ from oah.adapters.system.ids import SystemIds
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.runs.run import RunStatus
 from oah.core.policy.isolation import egress
-from oah.core.policy.webhooks.delivery import Rules
+from oah.core.policy.webhooks.delivery import DeliveryRules
 from oah.core.policy.webhooks.signatures import encode_secret
 from oah.errors import InvalidRequest
 from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind
@@ -23,8 +23,8 @@ from oah.services.webhooks.deliver import DeliverWebhook
 from tests.support.harnesses.store_driver import StoreDriver
 from tests.support.mocks.receiver import Receiver, status
 
-INSIDE = egress.Rules(allow_private=True)
-QUICK = Rules(
+INSIDE = egress.EgressRules(allow_private=True)
+QUICK = DeliveryRules(
     tries=4, first=timedelta(milliseconds=1), factor=1.0, pause=timedelta(milliseconds=1), longest_pause=timedelta(0)
 )
 
@@ -33,7 +33,7 @@ class WebhookHarness:
     """A stored webhook and its delivery handler."""
 
     def __init__(
-        self, store_driver: StoreDriver, url: str, *, rules: Rules = QUICK, where: egress.Rules = INSIDE
+        self, store_driver: StoreDriver, url: str, *, rules: DeliveryRules = QUICK, where: egress.EgressRules = INSIDE
     ) -> None:
         self.store_driver = store_driver
         self.ids = SystemIds()
@@ -172,7 +172,9 @@ def test_status_410_disables_webhook(store_driver: StoreDriver, receiver: Receiv
 def test_persistent_failure_disables_webhook(store_driver: StoreDriver, receiver: Receiver) -> None:
     receiver.answers = [status(500)]
     harness = WebhookHarness(
-        store_driver, receiver.url, rules=Rules(tries=50, first=timedelta(0), longest_pause=timedelta(0), rounds=10)
+        store_driver,
+        receiver.url,
+        rules=DeliveryRules(tries=50, first=timedelta(0), longest_pause=timedelta(0), rounds=10),
     )
     for name in "ab":
         harness.end_run(name)
@@ -188,7 +190,7 @@ def test_persistent_failure_disables_webhook(store_driver: StoreDriver, receiver
 
 
 def test_private_address_is_rejected_at_delivery(store_driver: StoreDriver, receiver: Receiver) -> None:
-    harness = WebhookHarness(store_driver, receiver.url, where=egress.Rules())
+    harness = WebhookHarness(store_driver, receiver.url, where=egress.EgressRules())
     harness.end_run("a")
     harness.until_done()
     [delivery] = harness.deliveries

@@ -69,7 +69,7 @@ def test_scale_down_removes_idle_then_drains_busy(
                 target=ProcessTarget(PoolStateFile(fleet.data_dir, "default")),
                 # The workers' own grace period is five seconds, after which they would release their runs.
                 rules=ScaleRules(
-                    scaling=sizing.Rules(minimum=1, maximum=4), drain=DrainOptions(deadline=timedelta(minutes=10))
+                    scaling=sizing.SizingRules(minimum=1, maximum=4), drain=DrainOptions(deadline=timedelta(minutes=10))
                 ),
                 clock=SystemClock(),
                 ids=SystemIds(),

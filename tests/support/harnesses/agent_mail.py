@@ -11,7 +11,7 @@ from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import MessageId, SessionId
 from oah.core.model.messaging.message import AgentMessage, MessageMode, MessageState, Sender, WakeMode
 from oah.core.model.runs.run import Outcome, Run, RunError, RunStatus
-from oah.core.policy.messaging.wake import Rules
+from oah.core.policy.messaging.wake import WakeRules
 from oah.errors import RequestError
 from oah.ports.store.messaging.agent_messages import AgentMessageSweepResult, InjectionReport, MessageFilter
 from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, NewMessage, SendReceipt
@@ -19,7 +19,7 @@ from oah.ports.store.protocol import RunFence, RunTransitionResult, Settlement
 from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 HOUR = timedelta(hours=1)
-NOW = Rules(pause=timedelta(0), failures=3)
+NOW = WakeRules(pause=timedelta(0), failures=3)
 
 
 class AgentMail:
@@ -133,7 +133,7 @@ class AgentMail:
         _, fence = self.start()
         self.end(fence, keep=keep)
 
-    def sweep(self, rules: Rules = NOW) -> AgentMessageSweepResult:
+    def sweep(self, rules: WakeRules = NOW) -> AgentMessageSweepResult:
         """Run one message sweep."""
         return self.store.message_recovery.sweep_messages(rules)
 

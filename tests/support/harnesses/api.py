@@ -34,7 +34,7 @@ from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Scope
 from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.access.allowance import Hold
 from oah.errors import AtCapacity, OverAllowance, Unavailable
 from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
@@ -218,7 +218,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         "watch": watch,
         "secrets": WorkspaceSecrets(store.secrets, AesCipher(None, tmp), NullSecrets()),
         "lease": timedelta(seconds=6),
-        "rules": Rules(),
+        "rules": AdmissionRules(),
         "times": CronSimTimes(),
         "ready": {"store": store.check, "broker": switched.now},
         "version": "1",

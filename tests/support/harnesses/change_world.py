@@ -14,7 +14,7 @@ from oah.bootstrap.schedules import build_scheduler
 from oah.bootstrap.watches import build_watch_poller
 from oah.cli.main import oah
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
-from oah.core.policy.maintenance.retention import RetentionKind, Rules
+from oah.core.policy.maintenance.retention import RetentionKind, RetentionRules
 from oah.services.maintenance.retention import RetentionPruner
 from tests.support import eventually
 from tests.support.agents.scripted_agent import failure
@@ -148,7 +148,7 @@ class ChangeWorld:
             self.execute(f"UPDATE {table} SET {column} = {column} - {365 * 86_400 * 10**6}")
         resources = self.site.resources
         ports = (self.store.retention, resources.blobs, None, resources.telemetry)
-        return RetentionPruner(*ports, Rules(), windows=None, clock=resources.clock)()[RetentionKind.RUNS]
+        return RetentionPruner(*ports, RetentionRules(), windows=None, clock=resources.clock)()[RetentionKind.RUNS]
 
     def execute(self, statement):
         with closing(sqlite3.connect(self.site.database_url.removeprefix("sqlite:///"), 60)) as connection, connection:

@@ -63,7 +63,7 @@ class KubeWorld(ScaleWorld):
             unit.born -= 1000 - number
             unit.busy = 1 if number < busy else 0
 
-    def leader(self, rules: sizing.Rules = QUICK, holder: str = "one", **more: Any) -> Autoscaler:
+    def leader(self, rules: sizing.SizingRules = QUICK, holder: str = "one", **more: Any) -> Autoscaler:
         return super().leader(rules, holder, target=self.target, **more)
 
     def tick(self, seconds: float) -> None:

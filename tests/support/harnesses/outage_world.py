@@ -144,7 +144,9 @@ class _Worker:
         world = self.world
         while want := self.slots - len(self.attempts):
             counter = next(self._claims)
-            order = claim_order.build_claim_order(claim_order.View((LANE,), 9), claim_order.Rules(), counter=counter)
+            order = claim_order.build_claim_order(
+                claim_order.ClaimOrderView((LANE,), 9), claim_order.ClaimOrderRules(), counter=counter
+            )
             token = f"{self.name}{counter}"
             request = ClaimRequest(self.id, token, LEASE, counter, want, order, avoided=self.avoided.claims)
             claimed = world.broker.claim(EPOCH, request).sessions
@@ -188,7 +190,7 @@ class OutageWorld:
         decisions = DecisionLog(clock)
         epochs = EpochTracker(store.recovery, broker, SystemIds(), telemetry)
         affinity = HostAffinity(store.conversations, broker, LEASE)
-        rules = lost_runs.Rules(lost_runs.Strategy.REQUEUE_RUNNING, 3)
+        rules = lost_runs.RecoveryRules(lost_runs.Strategy.REQUEUE_RUNNING, 3)
         self.places = SessionPlacement(store, broker)
         self.start = StartRuns(store, broker, epochs, telemetry, LEASE, affinity)
         self.settle = SettleRuns(store, broker, epochs, telemetry)

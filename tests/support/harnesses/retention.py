@@ -8,14 +8,14 @@ from typing import Any
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.system.clock import SystemClock
-from oah.core.policy.maintenance.retention import RetentionKind, Rules
+from oah.core.policy.maintenance.retention import RetentionKind, RetentionRules
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.retention import RetentionPruner
 from tests.support.harnesses.store_driver import StoreDriver
 
 DAY = timedelta(days=1)
 
-RULES = Rules()
+RULES = RetentionRules()
 
 
 def age(store_driver: StoreDriver, by: timedelta, *columns: str, where: str = "1 = 1") -> None:
@@ -45,7 +45,7 @@ def done(store_driver: StoreDriver, run: str, session: str = "s1", **more: Any) 
 
 
 def build_pruner(
-    store_driver: StoreDriver, blobs: DirectoryBlobs, rules: Rules = RULES, **more: Any
+    store_driver: StoreDriver, blobs: DirectoryBlobs, rules: RetentionRules = RULES, **more: Any
 ) -> RetentionPruner:
     """Build a pruner with the system's clock."""
     store, registry = store_driver.store.retention, more.pop("registry", None)
@@ -53,7 +53,7 @@ def build_pruner(
 
 
 def prune(
-    store_driver: StoreDriver, blobs: DirectoryBlobs, rules: Rules = RULES, **more: Any
+    store_driver: StoreDriver, blobs: DirectoryBlobs, rules: RetentionRules = RULES, **more: Any
 ) -> dict[RetentionKind, int]:
     """Run a full pruning pass and return the nonzero counts."""
     keeper = build_pruner(store_driver, blobs, rules, windows=None, **more)

@@ -28,7 +28,7 @@ from tests.support.mocks.store_doubles import StoreOverrides
 
 POOL = "default"
 STARTS = timedelta(seconds=45)
-QUICK = sizing.Rules(
+QUICK = sizing.SizingRules(
     minimum=0, maximum=100, up_window=1, down_window=2, up_cooldown=timedelta(0), down_cooldown=timedelta(0)
 )
 
@@ -195,7 +195,7 @@ class ScaleWorld:
         old = self.units[name]
         self.units[name] = Unit(name, begins=self.clock.seconds, born=self.clock.seconds, nonce=old.nonce + 1)
 
-    def leader(self, rules: sizing.Rules = QUICK, holder: str = "one", **more: Any) -> Autoscaler:
+    def leader(self, rules: sizing.SizingRules = QUICK, holder: str = "one", **more: Any) -> Autoscaler:
         signals = SimpleNamespace(view=lambda pool: self._view())
         return Autoscaler(
             store=self.store,
@@ -254,6 +254,6 @@ class ScaleWorld:
         return PoolView(pool=POOL, signals=signals, workers=reports, bound=self.bound, begun_ready=self.begun_ready)
 
 
-def bounds(minimum: int, maximum: int) -> sizing.Rules:
+def bounds(minimum: int, maximum: int) -> sizing.SizingRules:
     """Return the default test rules with the given size limits."""
     return replace(QUICK, minimum=minimum, maximum=maximum)

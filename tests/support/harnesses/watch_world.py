@@ -15,7 +15,7 @@ from oah.core.model.repositories.repository import Checkout, Publication
 from oah.core.model.runs.report import DiffSummary, RunReport
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.specs.watch import WatchSpec
 from oah.ports.store.access.secrets import EncryptedSecret
 from oah.ports.store.protocol import OutputChunk, RunFence, RunFilter, Settlement, StartClaim, StartedRun, SubmitLimits
@@ -31,7 +31,7 @@ from oah.services.watches.setbacks import Setbacks
 from tests.support.mocks.mock_forge import TOKEN, open_projects
 
 EPOCH, WORKER = EpochId("epoch-1"), WorkerId("w1.0123456789abcdef0123456789abcdef")
-RULES = Rules(
+RULES = AdmissionRules(
     agent_options={"shell": frozenset(), "reviewer": frozenset({"project_config", "mcp_servers"})},
     providers={"reviewer": ProviderRules(keys=("KEY",))},
 )

@@ -140,7 +140,7 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "replies": None,
         "recover": Scripted(__call__=[[]]),
         "promote": lambda: None,
-        "claim_rules": claim_order.Rules(),
+        "claim_rules": claim_order.ClaimOrderRules(),
         "process_usage": lambda: SimpleNamespace(cpu_percent=0.0, rss_bytes=0),
         "data_dir": Path("/nowhere"),
         "homes": None,

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 from oah.core.model.watches.forge import Check, Comment, Item, ItemKind, ItemRef, Labelling, Person
 from oah.core.model.watches.watch import SessionFacts, Thread
 from oah.core.policy.watches.decision import decide
-from oah.core.policy.watches.view import Record, View
+from oah.core.policy.watches.view import Record, ThreadView
 
 SINCE = datetime(2026, 1, 1, tzinfo=UTC)
 NOW = SINCE + timedelta(hours=1)
@@ -28,7 +28,7 @@ def view(ref=ISSUE, comments=(), thread=None, item=None, **fields):
     known["base"] = "" if ref.is_issue else "main"
     found = Item(ref=ref, url="u", created_at=SINCE, updated_at=NOW, comments=tuple(comments), **known)
     fields = {"now": NOW, "since": SINCE, "writers": frozenset({ANN, BOT}), **fields}
-    return View(thread=Thread(ref=ref, **thread or {}), item=replace(found, **item or {}), **fields)
+    return ThreadView(thread=Thread(ref=ref, **thread or {}), item=replace(found, **item or {}), **fields)
 
 
 def own(comments=(), thread=None, **fields):

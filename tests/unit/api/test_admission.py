@@ -5,10 +5,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from oah.core.policy.access import admission
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.errors import InvalidRequest, PayloadTooLarge
 
-RULES = Rules(input_bytes=100, document_bytes=200)
+RULES = AdmissionRules(input_bytes=100, document_bytes=200)
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 
 

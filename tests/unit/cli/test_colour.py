@@ -7,8 +7,8 @@ import httpx
 import pytest
 from click.testing import CliRunner
 
-from oah.cli.connection import Connection
 from oah.cli.main import oah
+from oah.cli.server_access.connection import Connection
 from oah.cli.supervisor.log_output import LogOutput
 from oah.client import Client
 

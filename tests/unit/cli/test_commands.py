@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from oah.cli.commands.work.run_batch import parse_batch
-from oah.cli.connection import Connection
 from oah.cli.main import oah
+from oah.cli.server_access.connection import Connection
 from oah.client import Client, workers
 
 RUN: dict[str, Any] = {

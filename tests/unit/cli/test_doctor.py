@@ -8,7 +8,6 @@ import pytest
 from click.testing import CliRunner
 
 from oah import __version__
-from oah.cli.connection import Connection
 from oah.cli.doctor.bus import check_bus_status
 from oah.cli.doctor.command import check_cordons, check_leader, check_queue, check_workers
 from oah.cli.doctor.findings import (
@@ -24,6 +23,7 @@ from oah.cli.doctor.findings import (
 from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero, omit_removed_pools
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.main import oah
+from oah.cli.server_access.connection import Connection
 from oah.client import Client
 from oah.settings import Settings
 

@@ -4,7 +4,7 @@ import pytest
 from pydantic import TypeAdapter, ValidationError
 
 from oah.api.schemas.requests import SessionKey
-from oah.cli.output import print_fields
+from oah.cli.display.output import print_fields
 
 
 def test_names_and_values_are_one_printable_line(capsys):

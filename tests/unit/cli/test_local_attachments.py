@@ -6,8 +6,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.cli.agent_arguments import MAX_INLINE_BYTES, parse_attachment, parse_local_attachment, rebase_attachment
 from oah.cli.commands.start.exec_server import OtherServer, Service
+from oah.cli.parsing.agent_arguments import (
+    MAX_INLINE_BYTES,
+    parse_attachment,
+    parse_local_attachment,
+    rebase_attachment,
+)
 from oah.core.options import MAX_ATTACHMENT_BYTES
 from oah.errors import InvalidRequest
 from oah.runtime.exec_records import ExecRecords

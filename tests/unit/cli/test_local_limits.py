@@ -2,9 +2,9 @@
 
 import pytest
 
-from oah.cli.arguments import MAX_INPUT_BYTES, read_input
 from oah.cli.commands.start import up
-from oah.cli.connection import load_settings
+from oah.cli.parsing.arguments import MAX_INPUT_BYTES, read_input
+from oah.cli.server_access.connection import load_settings
 from oah.errors import PayloadTooLarge
 
 

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from oah.cli.patch_output import print_patch
+from oah.cli.display.patch_output import print_patch
 
 
 @pytest.mark.parametrize(

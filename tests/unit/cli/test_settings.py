@@ -9,9 +9,9 @@ import pytest
 from click.testing import CliRunner
 
 from oah import __version__
-from oah.cli.arguments import ADDRESS, DURATION
-from oah.cli.connection import Connection, load_settings, resolve_api_key
 from oah.cli.main import oah
+from oah.cli.parsing.arguments import ADDRESS, DURATION
+from oah.cli.server_access.connection import Connection, load_settings, resolve_api_key
 from oah.core.parsing.masking import mask_url
 from oah.errors import InvalidRequest
 
@@ -189,7 +189,9 @@ def test_exec_can_start_its_server_before_slow_imports() -> None:
 
 
 def test_plain_connection_needs_no_settings_models(tmp_path) -> None:
-    code = "import sys, oah.cli.connection as c; print(c.Connection().data_dir, 'pydantic' in sys.modules)"
+    code = (
+        "import sys, oah.cli.server_access.connection as c; print(c.Connection().data_dir, 'pydantic' in sys.modules)"
+    )
     env = {"HOME": str(tmp_path), "OAH_AUTH": "off", "OAH_API_URL": "http://127.0.0.1:9", "OAH_DATA_DIR": "a/../data"}
     output = subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path, env=env, text=True, timeout=30)
     assert output.split() == [str(tmp_path / "data"), "False"]

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from oah.cli.commands.start import standard_input
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.standard_input import StandardInput
-from oah.cli.confirmation import confirm
+from oah.cli.display.confirmation import confirm
 from oah.errors import InvalidRequest
 
 TABLE = "1\n2\ntotal\n"

@@ -4,7 +4,7 @@ import sys
 
 import click
 
-from oah.cli.task_table import print_tasks
+from oah.cli.tasks.task_table import print_tasks
 
 
 def test_row_with_a_note_fits_eighty_columns(capsys, monkeypatch):

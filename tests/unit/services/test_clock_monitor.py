@@ -5,14 +5,14 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.policy.recovery.clock_jumps import Rules
+from oah.core.policy.recovery.clock_jumps import ClockJumpRules
 from oah.errors import Unavailable
 from oah.ports.telemetry import NullTelemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.recovery.clock_monitor import ClockMonitor
 from tests.support.clock import ManualClock
 
-RULES = Rules(lease=timedelta(seconds=6), margin=timedelta(seconds=1))
+RULES = ClockJumpRules(lease=timedelta(seconds=6), margin=timedelta(seconds=1))
 
 
 class Server:

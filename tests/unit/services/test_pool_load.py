@@ -177,7 +177,7 @@ def test_heavy_agent_load_accounts_for_fragmentation() -> None:
     scene.workers = [worker(name, slots=8, slots_max=8, busy=1, weight=5, weights={"shell": 5}) for name in ("a", "b")]
     scene.depth(1)
     found = scene.signals("p")
-    rules = sizing.Rules(maximum=9, per_unit=8, slots_per_unit=8)
+    rules = sizing.SizingRules(maximum=9, per_unit=8, slots_per_unit=8)
     decision = sizing.decide(found, rules, current=2, history=sizing.History(), now=0.0)
     assert (found.ready, found.running, decision.desired) == (8, 10, 3)
 
@@ -295,7 +295,7 @@ def suggest(workers, *, ready=0, cls=INTERACTIVE, running=0, per_unit=4):
     scene.workers = workers
     scene.runs = {Lane("p", "shell"): LaneRunCounts(running, sum(each.waiting for each in workers))}
     scene.depth(ready, cls, oldest=timedelta(minutes=1) if ready else None)
-    view, rules = scene.signals.view("p"), sizing.Rules(maximum=50, per_unit=per_unit, slots_per_unit=4)
+    view, rules = scene.signals.view("p"), sizing.SizingRules(maximum=50, per_unit=per_unit, slots_per_unit=4)
     decision = sizing.decide(view.signals, rules, current=len(workers), history=sizing.History(), now=0)
     return view.load, decision.suggested
 

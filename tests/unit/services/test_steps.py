@@ -22,7 +22,7 @@ WAITS = RunCommandStatus(7, RUN, taken=False, answer=None)
 
 def answer(**answers: Any) -> Any:
     store: Any = ScriptedStore(send_input_command=[None], **answers)
-    speaking = StepService(store, Scripted(), admission.Rules(), RunCaller(RUN))  # type: ignore[arg-type]
+    speaking = StepService(store, Scripted(), admission.AdmissionRules(), RunCaller(RUN))  # type: ignore[arg-type]
     return speaking.send_input("yes", REQUEST, lambda: None, tries=2)
 
 
@@ -53,7 +53,7 @@ def test_unclaimed_input_raises_worker_silent() -> None:
 def test_outage_before_request_is_not_in_doubt() -> None:
     store: Any = ScriptedStore(send_input_command=[UNAVAILABLE])
     with pytest.raises(Unavailable) as raised:
-        StepService(store, Scripted(), admission.Rules(), RunCaller(RUN)).send_input(  # type: ignore[arg-type]
+        StepService(store, Scripted(), admission.AdmissionRules(), RunCaller(RUN)).send_input(  # type: ignore[arg-type]
             "yes", REQUEST, lambda: None, tries=2
         )
     assert not isinstance(raised.value, InDoubt)

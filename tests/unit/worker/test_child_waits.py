@@ -12,7 +12,7 @@ import pytest
 
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.runs.run import ReadyClass
-from oah.core.policy.dispatch.claim_order import Rules
+from oah.core.policy.dispatch.claim_order import ClaimOrderRules
 from oah.errors import EpochMismatch, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, TargetPlacement
 from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
@@ -181,7 +181,9 @@ def test_the_reserve_goes_to_subagents_alone(idle: int, want: int, *, all_classe
         requests.append(request)
         return ClaimReply((), False, None, timedelta(0))
 
-    made = context(ScriptedStore(check=[None]), Scripted(claim=[claim]), claim_rules=Rules(subagent_reserve=1))
+    made = context(
+        ScriptedStore(check=[None]), Scripted(claim=[claim]), claim_rules=ClaimOrderRules(subagent_reserve=1)
+    )
     slots: Any = SimpleNamespace(idle=idle, used=4 - idle, size=4, wait_picked_up=lambda timeout: None)
     claimer = build(
         Claimer, made, LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5)), slots, wake=lambda: None

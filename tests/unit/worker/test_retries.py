@@ -15,7 +15,7 @@ from oah.bootstrap.worker import build_profile_rules
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.run import Outcome, ReadyClass, Run, RunClass, RunError, RunStatus
 from oah.core.model.sessions.session import HoldReason, Placement
-from oah.core.policy.runs.retry import Rules
+from oah.core.policy.runs.retry import RetryRules
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import FreeRequest, FreeResult, TargetPlacement
 from oah.ports.store.protocol import RetryPlan, RunTransitionResult, Settlement
@@ -31,7 +31,7 @@ from tests.support.harnesses.worker_components import build
 from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, epochs, fence, started
 
 SECOND = timedelta(seconds=1)
-RULES = Rules(max_retries=2, initial=4 * SECOND, factor=2, jitter=0.5)
+RULES = RetryRules(max_retries=2, initial=4 * SECOND, factor=2, jitter=0.5)
 TIMESTAMP = datetime(2030, 1, 1, tzinfo=UTC)
 F = fence()
 RUN = Run(

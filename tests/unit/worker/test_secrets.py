@@ -48,13 +48,13 @@ def test_unsafe_names_and_oversized_files_yield_no_secret(tmp_path: Path) -> Non
 @pytest.mark.parametrize("value", [{"secret": "../A"}, {"secret": ""}, {"other": "A"}, {"secret": "A", "x": "y"}, {}])
 def test_invalid_secret_reference_is_rejected(value: dict[str, str]) -> None:
     with pytest.raises(InvalidRequest) as error:
-        admission.validate_environment({"A": value}, admission.Rules())
+        admission.validate_environment({"A": value}, admission.AdmissionRules())
     assert error.value.code == "invalid_secret_name"
 
 
 def test_valid_secret_reference_is_accepted() -> None:
     env = {"A": {"secret": "TOKEN"}, "B": "text"}
-    assert admission.validate_environment(env, admission.Rules()) == env
+    assert admission.validate_environment(env, admission.AdmissionRules()) == env
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

@@ -46,8 +46,8 @@ class ElasticHarness:
             profile=lambda _: ProfileRules(slot_weight=weight),
         )
         rules = replace(of.rules, slots=maximum, slots_min=minimum, slot_idle=timedelta(seconds=60))
-        thresholds = pressure.Rules(memory=0.9, hold=timedelta(seconds=10))
-        order = claim_order.Rules(subagent_reserve=reserve)
+        thresholds = pressure.PressureRules(memory=0.9, hold=timedelta(seconds=10))
+        order = claim_order.ClaimOrderRules(subagent_reserve=reserve)
         self.of = replace(of, rules=rules, pressure=thresholds, claim_rules=order)
         self.elastic = build(SlotScaler, self.of, execute=self._nothing, freed=lambda: None, crashed=self._nothing)
         self.notifications: list[Any] = []

@@ -44,13 +44,13 @@ from oah.core.model.messaging.message import MessageMode, MessageState, Sender
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import RunClass, RunKind, RunStatus
 from oah.core.model.sessions.session import Session, SessionState
-from oah.core.policy.messaging.wake import SESSION_CLOSED, Rules, Undeliverable
+from oah.core.policy.messaging.wake import SESSION_CLOSED, Undeliverable, WakeRules
 from oah.errors import Conflict, InvalidRequest, LimitReached
 from oah.ports.store.fleet.commands import CommandKind, InputDelivery
 from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, NewMessage
 from oah.ports.store.protocol import AcceptedRun
 
-DEFAULT_WAKE_INTERVAL = Rules().pause
+DEFAULT_WAKE_INTERVAL = WakeRules().pause
 """Interval between wakes when the configured one is not available.
 
 It applies to delayed messages, redriven messages and steer messages that missed their turn.

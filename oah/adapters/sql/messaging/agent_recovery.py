@@ -47,7 +47,7 @@ from oah.core.model.messaging.message import MessageMode, MessageState, WakeMode
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import SessionState
-from oah.core.policy.messaging.wake import Rules, should_disable_wakes
+from oah.core.policy.messaging.wake import WakeRules, should_disable_wakes
 from oah.ports.store.messaging.agent_messages import AgentMessageSweepResult, OverdueMessages
 from oah.ports.store.protocol import AcceptedRun
 
@@ -84,7 +84,7 @@ class MessageRecoveryRepository(Repository):
     Implements `MessageRecoveryStore`, which documents the methods.
     """
 
-    def sweep_messages(self, rules: Rules, *, limit: int = 500) -> AgentMessageSweepResult:
+    def sweep_messages(self, rules: WakeRules, *, limit: int = 500) -> AgentMessageSweepResult:
         # Each affected session has its own transaction.
         with self._database.read() as connection:
             found = _find_sessions_to_sweep(connection, limit)
@@ -231,7 +231,7 @@ _RUN_STATE_CHANGED = or_(
 """Matches run-mode messages whose run has since started or ended."""
 
 
-def _sweep_session(transaction: Transaction, session_id: SessionId, rules: Rules, done: _SweepTotals) -> None:
+def _sweep_session(transaction: Transaction, session_id: SessionId, rules: WakeRules, done: _SweepTotals) -> None:
     connection = transaction.connection
     unsettled = (
         select(agent_messages).where(message_columns.session_id == session_id, UNSETTLED).order_by(message_columns.seq)
@@ -293,7 +293,7 @@ def _sync_with_run(transaction: Transaction, row: Any, done: _SweepTotals) -> No
         done.dead += 1
 
 
-def _clear_ended_wake(transaction: Transaction, session_id: SessionId, rules: Rules, done: _SweepTotals) -> None:
+def _clear_ended_wake(transaction: Transaction, session_id: SessionId, rules: WakeRules, done: _SweepTotals) -> None:
     """Remove a session's reference to its message-delivery run, if that run ended without removing it.
 
     Only failures and timeouts count toward the failure limit; cancellations do not.

@@ -29,7 +29,7 @@ from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import ReadyClass, RunClass, RunKind, RunStatus
 from oah.core.model.sessions.delegation import find_lead
 from oah.core.model.sessions.session import Session, SessionState
-from oah.core.policy.messaging.wake import Decision, SkipWake, View, Wake, WakeSkipReason, decide
+from oah.core.policy.messaging.wake import Decision, SkipWake, Wake, WakeSkipReason, WakeView, decide
 from oah.ports.store.protocol import AcceptedRun
 
 ACTIVE = (RunStatus.RUNNING.value, RunStatus.WAITING_TOOL.value)
@@ -99,7 +99,7 @@ def _hold_messages(connection: Connection, session: Session) -> None:
         connection.execute(update(agent_messages).where(agent_messages.c.message_id.in_(held)).values(reason=HELD))
 
 
-def _read_policy_inputs(transaction: Transaction, session: Session) -> View:
+def _read_policy_inputs(transaction: Transaction, session: Session) -> WakeView:
     connection = transaction.connection
     in_session = runs.c.session_id == session.id
 
@@ -112,7 +112,7 @@ def _read_policy_inputs(transaction: Transaction, session: Session) -> View:
     count = select(func.count()).select_from(agent_messages).where(*match_pending_messages(session.id))
     if session.state is SessionState.OPEN:
         count = count.where(NOT_HELD)
-    return View(
+    return WakeView(
         waiting=connection.execute(count).scalar_one(),
         mode=session.wake,
         is_open=session.state is SessionState.OPEN,

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Literal
 
 import click
 
-from oah.cli.arguments import INPUT_FILE, MAX_INPUT_BYTES, read_bytes, workspace_option
-from oah.cli.confirmation import confirm
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.confirmation import confirm
+from oah.cli.display.output import emit_json, json_option, write_text
 from oah.cli.errors import Exit, print_warning
-from oah.cli.output import emit_json, json_option, write_text
+from oah.cli.parsing.arguments import INPUT_FILE, MAX_INPUT_BYTES, read_bytes, workspace_option
+from oah.cli.server_access.connection import Connection, pass_connection
 from oah.errors import InvalidRequest, RequestError, Unauthorized
 
 if TYPE_CHECKING:
-    from oah.cli.repository_entries import RepositoryEntries
+    from oah.cli.repositories.repository_entries import RepositoryEntries
     from oah.core.policy.repositories.manifest import Entry, FieldDifference
 
 _Action = Literal["created", "updated", "unchanged", "deleted", "kept", "failed"]
@@ -51,7 +51,7 @@ def apply(
     `oah repo export` writes such a file. A mistake in the file changes nothing. A repository that the server refuses
     does not stop the others, and the exit status is then 1.
     """
-    from oah.cli.repository_entries import RepositoryEntries
+    from oah.cli.repositories.repository_entries import RepositoryEntries
     from oah.core.parsing.toml_file import decode_file
     from oah.core.policy.repositories.manifest import parse_manifest
 

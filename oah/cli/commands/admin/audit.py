@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import PAST_TIME, limit_option, omit_unset, workspace_option
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Column, field, json_option, print_list
+from oah.cli.display.output import Column, field, json_option, print_list
+from oah.cli.parsing.arguments import PAST_TIME, limit_option, omit_unset, workspace_option
+from oah.cli.server_access.connection import Connection, pass_connection
 
 if TYPE_CHECKING:
     from oah.core import documents

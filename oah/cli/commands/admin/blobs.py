@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.confirmation import confirm
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.direct import direct_store
+from oah.cli.display.confirmation import confirm
+from oah.cli.display.output import emit_json, field, json_option, print_list
 from oah.cli.errors import print_warning
-from oah.cli.output import emit_json, field, json_option, print_list
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.direct import direct_store
 from oah.core.parsing.masking import mask_url
 from oah.errors import Conflict
 

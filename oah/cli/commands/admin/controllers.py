@@ -6,12 +6,12 @@ from typing import Any
 
 import click
 
-from oah.cli.arguments import ADDRESS, limit_option
 from oah.cli.commands.serve import controller_run
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.needs import Need, needs
-from oah.cli.output import field, json_option, print_item, print_list
-from oah.cli.probe_client import fetch_json
+from oah.cli.display.output import field, json_option, print_item, print_list
+from oah.cli.parsing.arguments import ADDRESS, limit_option
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
+from oah.cli.server_access.probe_client import fetch_json
 
 _COLUMNS = (
     ("AT", field("at")),

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, omit_unset, workspace_option
-from oah.cli.connection import Connection, get_cli_actor, pass_connection
-from oah.cli.direct import direct_option, direct_store
-from oah.cli.output import emit_json, field, format_age, json_option, print_list, to_jsonable
+from oah.cli.display.output import emit_json, field, format_age, json_option, print_list, to_jsonable
+from oah.cli.parsing.arguments import DURATION, omit_unset, workspace_option
+from oah.cli.server_access.connection import Connection, get_cli_actor, pass_connection
+from oah.cli.server_access.direct import direct_option, direct_store
 
 if TYPE_CHECKING:
     from oah.core.model.access.workspace import ApiKey

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
-from oah.cli.arguments import DURATION, PAIR, SECRET, omit_unset, workspace_option
 from oah.cli.commands.admin.repository_changes import build_set_command, collect_variables, print_webhook_url
 from oah.cli.commands.admin.repository_environments import export, show, try_
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.needs import Need, needs
-from oah.cli.output import emit_json, field, json_option, print_list
-from oah.cli.spec_options import Spec, session_options
-from oah.cli.unknown_pool import warn_about_unknown_pool
+from oah.cli.display.output import emit_json, field, json_option, print_list
+from oah.cli.display.unknown_pool import warn_about_unknown_pool
+from oah.cli.parsing.arguments import DURATION, PAIR, SECRET, omit_unset, workspace_option
+from oah.cli.parsing.spec_options import Spec, session_options
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 from oah.errors import NotFound, OahError, RequestError
 
 if TYPE_CHECKING:
@@ -168,7 +168,7 @@ def add(
 
 def _track_removals(connection: Connection, name: str, workspace: str | None, *, as_json: bool) -> Callable[[], None]:
     """Return a function that prints the values that the repository and its watch have lost since this call."""
-    from oah.cli.repository_entries import RepositoryEntries
+    from oah.cli.repositories.repository_entries import RepositoryEntries
     from oah.core.policy.repositories.manifest import list_removals
 
     entries = RepositoryEntries(connection.client, workspace)

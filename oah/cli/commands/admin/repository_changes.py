@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import omit_unset
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import emit_json, write_text
 from oah.cli.errors import print_warning
-from oah.cli.output import emit_json, write_text
-from oah.cli.spec_options import SESSION_OPTIONS, Spec, merge_specs
+from oah.cli.parsing.arguments import omit_unset
+from oah.cli.parsing.spec_options import SESSION_OPTIONS, Spec, merge_specs
+from oah.cli.server_access.connection import Connection, pass_connection
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -55,7 +55,7 @@ def _set(
     A repeatable option replaces its whole list, but variables are changed one by one. Session options and run limits
     belong to the watch. `oah repo export` shows the names for --unset.
     """
-    from oah.cli.repository_entries import RepositoryEntries
+    from oah.cli.repositories.repository_entries import RepositoryEntries
     from oah.core.policy.repositories.manifest import list_changes, normalize, overlay, without
 
     entries = RepositoryEntries(connection.client, workspace)

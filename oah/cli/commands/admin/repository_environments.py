@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import INPUT_FILE, read_bytes, workspace_option
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import emit_json, format_cell, json_option, print_table, write_text
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
-from oah.cli.needs import Need, needs
-from oah.cli.output import emit_json, format_cell, json_option, print_table, write_text
+from oah.cli.parsing.arguments import INPUT_FILE, read_bytes, workspace_option
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 from oah.core.model.repositories.environment_file import FILE_NAME, MAX_FILE_BYTES
 from oah.errors import NotFound
 
@@ -37,7 +37,7 @@ def show(connection: Connection, /, name: str, *, file: str | None, workspace: s
 
     The server's file is the one that the repository's newest session has read.
     """
-    from oah.cli.repository_entries import RepositoryEntries
+    from oah.cli.repositories.repository_entries import RepositoryEntries
 
     entry = RepositoryEntries(connection.client, workspace).read(name)
     path, text = (file, _read_local_file(file)) if file else _fetch_server_file(connection.client, name, workspace)
@@ -134,8 +134,8 @@ def try_(
     With --review, the watch's agent reviews a pull request, which may be an old one. The review is printed, not posted.
     """
     from oah.cli.commands.admin.review_trial import try_review
-    from oah.cli.repository_entries import RepositoryEntries
-    from oah.cli.repository_trial import Trial
+    from oah.cli.repositories.repository_entries import RepositoryEntries
+    from oah.cli.repositories.repository_trial import Trial
 
     if review is not None:
         if ref or agent != "exec":
@@ -181,7 +181,7 @@ def _print_outcome(result: documents.RunResult, *, has_check: bool) -> None:
 @pass_connection
 def export(connection: Connection, /, *, workspace: str | None, as_json: bool) -> None:
     """Print all repositories and watches as a file for `oah apply`. Secrets appear by name."""
-    from oah.cli.repository_entries import RepositoryEntries, warn_of_plain_credentials
+    from oah.cli.repositories.repository_entries import RepositoryEntries, warn_of_plain_credentials
     from oah.core.policy.repositories.manifest import format_manifest
 
     entries = RepositoryEntries(connection.client, workspace).read_all()

@@ -6,11 +6,11 @@ from contextlib import suppress
 
 import click
 
-from oah.cli.arguments import read_bytes
 from oah.cli.commands.work.usage import describe_usage
+from oah.cli.display.output import emit_json, write_text
+from oah.cli.display.waiting import report_waiting
 from oah.cli.errors import Exit, print_error, print_run_warnings
-from oah.cli.output import emit_json, write_text
-from oah.cli.waiting import report_waiting
+from oah.cli.parsing.arguments import read_bytes
 from oah.client import Client
 from oah.core import documents
 from oah.core.model.watches.review import MAX_RULES_CHARACTERS

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.arguments import read_credential, workspace_option
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_list
 from oah.cli.errors import print_warning
-from oah.cli.needs import Need, needs
-from oah.cli.output import Column, emit_json, field, format_age, json_option, print_list
+from oah.cli.parsing.arguments import read_credential, workspace_option
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 
 if TYPE_CHECKING:
     from oah.core import documents

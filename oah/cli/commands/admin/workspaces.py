@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import INPUT_FILE, WORKTREE, Choice, omit_unset, read_file
 from oah.cli.commands.work.usage import budget
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.errors import print_warning
-from oah.cli.needs import Need, needs
-from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
-from oah.cli.spec_options import STRATEGIES, Spec, merge_specs, session_options, to_host_list
+from oah.cli.parsing.arguments import INPUT_FILE, WORKTREE, Choice, omit_unset, read_file
+from oah.cli.parsing.spec_options import STRATEGIES, Spec, merge_specs, session_options, to_host_list
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 
 if TYPE_CHECKING:
     from oah.core import documents

@@ -7,12 +7,21 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from oah.cli.arguments import PAST_TIME, limit_option, omit_unset, workspace_option
-from oah.cli.confirmation import confirm
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.confirmation import confirm
+from oah.cli.display.output import (
+    Column,
+    emit_json,
+    field,
+    format_age,
+    format_cell,
+    json_option,
+    print_item,
+    print_list,
+)
 from oah.cli.errors import Exit, print_error
-from oah.cli.needs import Need, needs
-from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_item, print_list
+from oah.cli.parsing.arguments import PAST_TIME, limit_option, omit_unset, workspace_option
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 
 if TYPE_CHECKING:
     from oah.core import documents

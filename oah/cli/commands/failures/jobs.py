@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, limit_option, omit_unset
 from oah.cli.commands.serve import ServeCommand
-from oah.cli.connection import Connection, pass_connection
 from oah.cli.data.placement import load_server_settings
+from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_fields, print_list
+from oah.cli.display.waiting import progress_bar
 from oah.cli.errors import Exit, print_error
-from oah.cli.output import Column, emit_json, field, format_age, json_option, print_fields, print_list
-from oah.cli.waiting import progress_bar
+from oah.cli.parsing.arguments import DURATION, limit_option, omit_unset
+from oah.cli.server_access.connection import Connection, pass_connection
 from oah.runtime.gc_tuning import pause_gc
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Column, emit_json, field, format_age, json_option, print_fields, print_table
+from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_fields, print_table
+from oah.cli.server_access.connection import Connection, pass_connection
 
 if TYPE_CHECKING:
     from oah.core import documents

@@ -8,15 +8,24 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from oah.cli.arguments import omit_unset
 from oah.cli.commands.failures.jobs import follow_job, job_progress_bar, report_job_result
-from oah.cli.confirmation import confirm
-from oah.cli.connection import Connection, get_cli_actor, pass_connection
-from oah.cli.direct import direct_option, direct_store
+from oah.cli.display.confirmation import confirm
+from oah.cli.display.output import (
+    Column,
+    emit_json,
+    field,
+    format_age,
+    format_cell,
+    json_option,
+    print_table,
+    to_jsonable,
+)
 from oah.cli.errors import Exit, get_error_code, print_error, print_start_files, print_warning
-from oah.cli.needs import Need, needs
-from oah.cli.output import Column, emit_json, field, format_age, format_cell, json_option, print_table, to_jsonable
-from oah.cli.run_filters import run_filter_options
+from oah.cli.parsing.arguments import omit_unset
+from oah.cli.parsing.run_filters import run_filter_options
+from oah.cli.server_access.connection import Connection, get_cli_actor, pass_connection
+from oah.cli.server_access.direct import direct_option, direct_store
+from oah.cli.server_access.needs import Need, needs
 
 if TYPE_CHECKING:
     from oah.core import documents

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Column, emit_json, field, format_age, json_option, print_list
-from oah.cli.unknown_pool import is_unknown_pool
+from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_list
+from oah.cli.display.unknown_pool import is_unknown_pool
+from oah.cli.server_access.connection import Connection, pass_connection
 
 if TYPE_CHECKING:
     from oah.core import documents

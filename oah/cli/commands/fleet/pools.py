@@ -7,10 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import print_warning
-from oah.cli.needs import Need, needs
-from oah.cli.output import (
+from oah.cli.display.output import (
     Column,
     append_table,
     emit_json,
@@ -23,6 +20,9 @@ from oah.cli.output import (
     seconds_cell,
     slots_cell,
 )
+from oah.cli.errors import print_warning
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 
 if TYPE_CHECKING:
     from oah.core import documents

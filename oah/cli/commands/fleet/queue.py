@@ -10,11 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.commands.fleet.pools import POOL_COLUMNS
-from oah.cli.connection import Connection, get_cli_actor, pass_connection
-from oah.cli.direct import direct_broker, direct_option, direct_store
-from oah.cli.errors import Exit
-from oah.cli.needs import Need, needs
-from oah.cli.output import (
+from oah.cli.display.output import (
     Column,
     append_table,
     emit_json,
@@ -26,6 +22,10 @@ from oah.cli.output import (
     seconds_cell,
     to_jsonable,
 )
+from oah.cli.errors import Exit
+from oah.cli.server_access.connection import Connection, get_cli_actor, pass_connection
+from oah.cli.server_access.direct import direct_broker, direct_option, direct_store
+from oah.cli.server_access.needs import Need, needs
 from oah.errors import Forbidden
 
 if TYPE_CHECKING:

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, limit_option, omit_unset
 from oah.cli.commands.fleet.workers import drain_options
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_fields, print_list
 from oah.cli.errors import Exit, print_error
-from oah.cli.output import Column, emit_json, field, format_age, json_option, print_fields, print_list
+from oah.cli.parsing.arguments import DURATION, limit_option, omit_unset
+from oah.cli.server_access.connection import Connection, pass_connection
 
 if TYPE_CHECKING:
     from oah.core import documents

@@ -8,12 +8,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from oah.cli.arguments import DURATION
 from oah.cli.commands.serve import worker_run
-from oah.cli.connection import Connection, pass_connection
 from oah.cli.data.placement import load_server_settings
-from oah.cli.needs import Need, needs
-from oah.cli.output import (
+from oah.cli.display.output import (
     Column,
     emit_json,
     field,
@@ -25,6 +22,9 @@ from oah.cli.output import (
     slots_cell,
     version_cell,
 )
+from oah.cli.parsing.arguments import DURATION
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 from oah.cli.supervisor.worker_pool import supervise_pool
 
 if TYPE_CHECKING:

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 import click
 
 from oah.cli.commands.serve import ServeCommand
-from oah.cli.connection import Connection, pass_connection
 from oah.cli.data.placement import load_server_settings
+from oah.cli.display.output import emit_json, field, json_option, print_list, print_table
 from oah.cli.doctor.bus import build_status_document
-from oah.cli.output import emit_json, field, json_option, print_list, print_table
+from oah.cli.server_access.connection import Connection, pass_connection
 from oah.errors import NotFound
 from oah.runtime.gc_tuning import pause_gc
 

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import ADDRESS, DURATION
 from oah.cli.commands.serve import gateway_run
-from oah.cli.connection import load_client_settings
-from oah.cli.output import print_item
+from oah.cli.display.output import print_item
+from oah.cli.parsing.arguments import ADDRESS, DURATION
+from oah.cli.server_access.connection import load_client_settings
 from oah.errors import Unavailable
 
 if TYPE_CHECKING:

@@ -9,11 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, PAIR, limit_option, omit_unset, workspace_option
-from oah.cli.confirmation import confirm
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import Exit
-from oah.cli.output import (
+from oah.cli.display.confirmation import confirm
+from oah.cli.display.output import (
     Column,
     emit_json,
     field,
@@ -24,6 +21,9 @@ from oah.cli.output import (
     print_list,
     write_bytes,
 )
+from oah.cli.errors import Exit
+from oah.cli.parsing.arguments import DURATION, PAIR, limit_option, omit_unset, workspace_option
+from oah.cli.server_access.connection import Connection, pass_connection
 
 if TYPE_CHECKING:
     from oah.client.mailboxes import Message

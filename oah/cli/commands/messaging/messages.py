@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import click
 
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import emit_json, format_cell, json_option
+from oah.cli.display.output import emit_json, format_cell, json_option
+from oah.cli.server_access.connection import Connection, pass_connection
 
 
 @click.group()

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, omit_unset, workspace_option
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.parsing.arguments import DURATION, omit_unset, workspace_option
+from oah.cli.server_access.connection import Connection, pass_connection
 
 if TYPE_CHECKING:
     from oah.core import documents

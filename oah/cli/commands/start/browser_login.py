@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 
 import click
 
-from oah.cli.connection import RETRIES
+from oah.cli.server_access.connection import RETRIES
 from oah.client import Client
 from oah.client.transport import Transport
 from oah.errors import InvalidRequest, RequestError, Unauthorized, Unavailable

@@ -17,8 +17,8 @@ from oah.cli.commands.start.user_settings import (
     read_git_identity,
     read_user_settings,
 )
+from oah.cli.display.notices import print_once
 from oah.cli.errors import print_warning
-from oah.cli.notices import print_once
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.parsing.hosts import format_host
 from oah.core.parsing.masking import mask_text

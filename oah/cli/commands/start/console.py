@@ -7,8 +7,8 @@ from urllib.parse import urlencode
 
 import click
 
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.needs import Need, needs
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 
 
 @click.command()

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from oah.cli.commands.work.diffs import is_discarded
-from oah.cli.connection import is_inside_run
 from oah.cli.data.last_sessions import LastSessions
+from oah.cli.server_access.connection import is_inside_run
 from oah.errors import NotFound
 
 if TYPE_CHECKING:

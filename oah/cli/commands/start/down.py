@@ -7,10 +7,10 @@ from functools import partial
 import click
 
 from oah.cli.commands.start.private_server import report_nearby_project
-from oah.cli.connection import Connection, pass_connection
 from oah.cli.data.placement import find_private_data_dir
 from oah.cli.data.users import has_workers, stop_servers
 from oah.cli.preloader.link import stop_preloader
+from oah.cli.server_access.connection import Connection, pass_connection
 from oah.errors import Conflict
 
 

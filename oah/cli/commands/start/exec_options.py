@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 
 import click
 
-from oah.cli.agent_arguments import LOCAL_ATTACHMENT
-from oah.cli.spec_options import Spec, SpecOption, reject_session_options
+from oah.cli.parsing.agent_arguments import LOCAL_ATTACHMENT
+from oah.cli.parsing.spec_options import Spec, SpecOption, reject_session_options
 from oah.core.model.fields import SETTING_OPTIONS
 from oah.core.model.sessions.user_environment import EnvironmentMode
 

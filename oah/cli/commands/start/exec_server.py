@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, ClassVar
 
 import click
 
-from oah.cli.agent_arguments import LocalFile, describe_large_file, rebase_attachment
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.continuation import Conversations
 from oah.cli.commands.start.handover import build_handover
@@ -26,9 +25,10 @@ from oah.cli.commands.start.user_environment import (
     needs_own_home,
 )
 from oah.cli.commands.start.user_settings import describe_unapplied_rules
-from oah.cli.connection import Connection, is_inside_run, is_local
+from oah.cli.display.notices import print_once
 from oah.cli.errors import print_warning
-from oah.cli.notices import print_once
+from oah.cli.parsing.agent_arguments import LocalFile, describe_large_file, rebase_attachment
+from oah.cli.server_access.connection import Connection, is_inside_run, is_local
 from oah.cli.supervisor.control import SupervisorLink
 from oah.core.policy.sessions.exec_pools import RANDOM_BYTES, is_exec_pool, name_exec_pool
 from oah.errors import Conflict, InvalidRequest, OahError, Unavailable
@@ -38,7 +38,7 @@ from oah.runtime.running_stack import read_published_settings
 
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
-    from oah.cli.spec_options import Spec
+    from oah.cli.parsing.spec_options import Spec
     from oah.client import Client
     from oah.core import documents
     from oah.core.options import Attachment

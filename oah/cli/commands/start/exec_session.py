@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import omit_unset
-from oah.cli.connection import is_inside_run
+from oah.cli.display.output import format_cell
 from oah.cli.errors import print_warning
-from oah.cli.output import format_cell
+from oah.cli.parsing.arguments import omit_unset
+from oah.cli.server_access.connection import is_inside_run
 from oah.core.model.fields import SETTING_OPTIONS
 from oah.errors import Conflict, InvalidRequest, OahError
 from oah.runtime.project_data import find_checkout
@@ -20,7 +20,7 @@ from oah.runtime.project_data import find_checkout
 if TYPE_CHECKING:
     from oah.cli.commands.start.exec_options import ExecOptions
     from oah.cli.commands.start.exec_server import ExecServer
-    from oah.cli.spec_options import Spec
+    from oah.cli.parsing.spec_options import Spec
     from oah.client import Client
     from oah.core import documents
 
@@ -152,7 +152,7 @@ def _find_repository(named: str) -> str:
 
 
 def _warn_about_uncommitted(repository: Path) -> None:
-    from oah.cli.local_worktree import has_uncommitted_changes
+    from oah.cli.repositories.local_worktree import has_uncommitted_changes
 
     if has_uncommitted_changes(repository):
         print_warning(f"the worktree starts at the last commit, without your uncommitted changes in {repository}")

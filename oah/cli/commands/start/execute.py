@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import file_option, read_input, workspace_option
 from oah.cli.commands.start.exec_options import ATTACH_OPTION, PERMISSIONS_OPTION, ExecOptions
 from oah.cli.commands.start.exec_session import find_session, open_session
 from oah.cli.commands.start.lead_follower import LeadFollower
@@ -24,14 +23,15 @@ from oah.cli.commands.start.server_choice import choose_server
 from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.work.diffs import describe_diff, print_preview, print_repository_results
 from oah.cli.commands.work.usage import describe_usage
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import emit_json, json_option, write_text
+from oah.cli.display.unsaved_files import warn_about_unsaved_files
+from oah.cli.display.waiting import report_waiting
 from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_start_files, print_warning
-from oah.cli.grouped_help import GroupedCommand
-from oah.cli.output import emit_json, json_option, write_text
-from oah.cli.spec_options import Spec, run_options, session_options, to_submit_arguments
-from oah.cli.task_choice import show_id
-from oah.cli.unsaved_files import warn_about_unsaved_files
-from oah.cli.waiting import report_waiting
+from oah.cli.parsing.arguments import file_option, read_input, workspace_option
+from oah.cli.parsing.grouped_help import GroupedCommand
+from oah.cli.parsing.spec_options import Spec, run_options, session_options, to_submit_arguments
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.tasks.task_choice import show_id
 from oah.errors import NotFound, OahError, Unavailable
 from oah.runtime.gc_tuning import freeze_gc, pause_gc
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.local_profiles import find_profile, stamp_program
 from oah.cli.commands.start.user_environment import UserEnvironmentReader, needs_own_home
-from oah.cli.notices import print_once
+from oah.cli.display.notices import print_once
 from oah.cli.supervisor.control import Handover
 from oah.core.model.sessions.user_environment import EnvironmentChoice
 from oah.core.policy.providers.caller_keys import CallerKeys

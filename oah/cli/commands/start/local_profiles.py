@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.commands.start.caller_environment import CallerEnvironment
-from oah.cli.connection import load_settings
 from oah.cli.errors import print_warning
+from oah.cli.server_access.connection import load_settings
 from oah.core.dialogue import profiles as builtin
 from oah.core.policy.sessions.agent_choice import choose_agent, list_awaited
 from oah.errors import Forbidden, OahError

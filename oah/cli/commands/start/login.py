@@ -7,9 +7,9 @@ import re
 
 import click
 
-from oah.cli.arguments import read_credential
-from oah.cli.connection import RETRIES, Connection, is_local
 from oah.cli.errors import print_warning
+from oah.cli.parsing.arguments import read_credential
+from oah.cli.server_access.connection import RETRIES, Connection, is_local
 from oah.errors import NotFound
 
 _CONSOLE_PAGE = re.compile(r"(?<!/)/console/?(#.*)?$")

@@ -18,11 +18,11 @@ from urllib.parse import urlsplit
 
 import click
 
-from oah.cli.connection import Connection, load_settings, read_admin_key
 from oah.cli.data.placement import find_private_data_dir, open_private_data
+from oah.cli.display.notices import print_once
 from oah.cli.errors import print_warning
-from oah.cli.needs import Need, read_needs
-from oah.cli.notices import print_once
+from oah.cli.server_access.connection import Connection, load_settings, read_admin_key
+from oah.cli.server_access.needs import Need, read_needs
 from oah.cli.supervisor.control import Handover, SupervisorLink
 from oah.cli.supervisor.instance_lock import LOCK_FILENAME
 from oah.cli.supervisor.private_launch import ServerProcess, compute_fingerprint

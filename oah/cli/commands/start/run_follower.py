@@ -14,8 +14,8 @@ from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.start.step_lines import PLAN_TOOL, describe_call, label_call, shorten_path
 from oah.cli.commands.start.terminal_details import add_context, reword_request, summarize_command_output
 from oah.cli.commands.work.run_steps import format_question, get_announced_wait
+from oah.cli.display.output import format_cell
 from oah.cli.errors import print_error
-from oah.cli.output import format_cell
 from oah.core.dialogue.protocol.forms import FORM_ACTIONS
 from oah.core.model.runs.question import Choice, Question, question_from_dict
 from oah.core.policy.runs import auto_answer
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 _OUTPUT_FIELDS = ("error", "message", "stderr", "formatted_output", "output", "text")
 _LISTED_CHOICE = re.compile(r"\W*(?P<key>\d)\. (?P<words>.+)")
 _ERROR_TAG = re.compile(r"</?tool_use_error>")
-_ALLOW = auto_answer.Rules(auto_answer.PERMISSION_RULES["all"])
+_ALLOW = auto_answer.AnswerRules(auto_answer.PERMISSION_RULES["all"])
 
 
 class _AnnouncedWait(TypedDict):

@@ -14,7 +14,7 @@ from oah.cli.commands.start.private_server import (
     leads_terminal,
     may_preload,
 )
-from oah.cli.connection import Connection, is_inside_run
+from oah.cli.server_access.connection import Connection, is_inside_run
 from oah.cli.supervisor.private_launch import ServerProcess
 from oah.runtime.credentials import credentials_path
 from oah.runtime.running_stack import find_data_dir, read_published_settings

@@ -14,9 +14,9 @@ from contextlib import suppress
 
 import click
 
-from oah.cli.arguments import MAX_INPUT_BYTES
-from oah.cli.confirmation import discard_typed_input
+from oah.cli.display.confirmation import discard_typed_input
 from oah.cli.errors import print_warning
+from oah.cli.parsing.arguments import MAX_INPUT_BYTES
 from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest, PayloadTooLarge
 

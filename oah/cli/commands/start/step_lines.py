@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from oah.cli.output import format_cell
+from oah.cli.display.output import format_cell
 
 PLAN_TOOL = "ExitPlanMode"
 _SUBJECT_FIELDS = ("command", "cmd", "file_path", "notebook_path", "pattern", "url", "query", "skill", "description")

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION
 from oah.cli.commands.fleet.pools import POOL_COLUMNS
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.needs import Need, needs
-from oah.cli.output import STATUS_COLOURS, format_age, format_cell, pressure_cell, slots_cell
-from oah.cli.waiting import get_wait_code
+from oah.cli.display.output import STATUS_COLOURS, format_age, format_cell, pressure_cell, slots_cell
+from oah.cli.display.waiting import get_wait_code
+from oah.cli.parsing.arguments import DURATION
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 from oah.core.model.ids import WorkerId, worker_name
 from oah.errors import NotFound, Unavailable
 

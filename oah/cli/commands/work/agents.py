@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, PAIR
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import emit_json, field, format_cell, json_option, print_list, print_table
 from oah.cli.errors import Exit, print_warning
-from oah.cli.needs import Need, needs
-from oah.cli.output import emit_json, field, format_cell, json_option, print_list, print_table
+from oah.cli.parsing.arguments import DURATION, PAIR
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.parsing.names import did_you_mean
 from oah.errors import InvalidRequest, NotFound

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import emit_json, format_cell, write_text
 from oah.cli.errors import Exit, print_error
-from oah.cli.output import emit_json, format_cell, write_text
+from oah.cli.server_access.connection import Connection, pass_connection
 from oah.core.dialogue.frames import Frame, Note, Output, Snapshot
 from oah.core.dialogue.terminal.escapes import EscapeFilter, ModeSet, toggles_alternate_screen
 from oah.errors import OahError, Unavailable

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import emit_json, format_cell, json_option
+from oah.cli.display.patch_output import format_patch, print_patch
+from oah.cli.display.waiting import report_waiting
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
-from oah.cli.needs import Need, needs
-from oah.cli.output import emit_json, format_cell, json_option
-from oah.cli.patch_output import format_patch, print_patch
-from oah.cli.task_choice import can_ask, choose_session, name_session, show_id
-from oah.cli.waiting import report_waiting
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
+from oah.cli.tasks.task_choice import can_ask, choose_session, name_session, show_id
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound, OahError
 
@@ -99,8 +99,8 @@ def _fetch_child_base(connection: Connection, session_id: str) -> bytes | None:
 
 
 def _apply(connection: Connection, name: str, *, announces: bool) -> None:
-    from oah.cli.local_checkout import apply_patch
-    from oah.cli.local_worktree import LocalWorktree
+    from oah.cli.repositories.local_checkout import apply_patch
+    from oah.cli.repositories.local_worktree import LocalWorktree
     from oah.core.model.changes.task import APPLIED
 
     session = connection.client.session(name)
@@ -147,7 +147,7 @@ def discard(connection: Connection, /, session_id: str | None, more: tuple[str, 
 
 
 def _discard(connection: Connection, session_id: str, *, force: bool) -> None:
-    from oah.cli.local_worktree import LocalWorktree
+    from oah.cli.repositories.local_worktree import LocalWorktree
 
     client = connection.client
     session = client.session(session_id)
@@ -194,7 +194,7 @@ def _find_last_run(connection: Connection) -> str:
 
 def _choose_session(connection: Connection, session_id: str | None, *, hides_applied: bool = False) -> str:
     """Return the named session, or else one with a worktree of this checkout. Raises OahError."""
-    from oah.cli.local_worktree import list_worktree_sessions
+    from oah.cli.repositories.local_worktree import list_worktree_sessions
     from oah.core.model.changes.task import APPLIED
 
     if session_id is not None:

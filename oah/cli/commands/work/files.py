@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.needs import Need, needs
-from oah.cli.output import emit_json, field, format_cell, json_option, print_list
+from oah.cli.display.output import emit_json, field, format_cell, json_option, print_list
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 from oah.core.model.storage.session_file import normalize_path
 from oah.errors import Conflict, InvalidRequest, NotFound
 

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.connection import Connection
-from oah.cli.interrupted_tasks import find_last_wait, find_lost_wait
-from oah.cli.waiting import report_waiting
+from oah.cli.display.waiting import report_waiting
+from oah.cli.server_access.connection import Connection
+from oah.cli.tasks.interrupted_tasks import find_last_wait, find_lost_wait
 from oah.errors import Conflict
 
 if TYPE_CHECKING:

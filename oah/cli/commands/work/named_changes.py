@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from oah.cli.arguments import DURATION, Parsed, file_option, omit_unset, read_input, workspace_option
 from oah.cli.commands.work.diffs import list_files
-from oah.cli.confirmation import confirm
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.confirmation import confirm
+from oah.cli.display.output import emit_json, field, format_age, format_cell, json_option, print_list
+from oah.cli.display.patch_output import print_patch
+from oah.cli.display.waiting import progress_bar
 from oah.cli.errors import Exit, print_error, print_warning
-from oah.cli.near_misses import AdvisingGroup
-from oah.cli.needs import Need, needs
-from oah.cli.output import emit_json, field, format_age, format_cell, json_option, print_list
-from oah.cli.patch_output import print_patch
-from oah.cli.spec_options import Spec, run_options, session_options
-from oah.cli.task_table import describe_counts, format_cost, name_some, print_change
-from oah.cli.waiting import progress_bar
+from oah.cli.parsing.arguments import DURATION, Parsed, file_option, omit_unset, read_input, workspace_option
+from oah.cli.parsing.near_misses import AdvisingGroup
+from oah.cli.parsing.spec_options import Spec, run_options, session_options
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
+from oah.cli.tasks.task_table import describe_counts, format_cost, name_some, print_change
 from oah.core.parsing.patch import split_patch
 from oah.core.parsing.values import parse_name, split_patterns
 from oah.errors import OahError, RequestError

@@ -15,13 +15,12 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from oah.cli.agent_arguments import parse_attachment
-from oah.cli.arguments import DURATION, INPUT_FILE, omit_unset, parse_worktree, read_file, workspace_option
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import emit_json, json_option
+from oah.cli.display.waiting import describe_state, progress_bar
 from oah.cli.errors import Exit, print_error, print_warning
-from oah.cli.needs import Need, needs
-from oah.cli.output import emit_json, json_option
-from oah.cli.spec_options import (
+from oah.cli.parsing.agent_arguments import parse_attachment
+from oah.cli.parsing.arguments import DURATION, INPUT_FILE, omit_unset, parse_worktree, read_file, workspace_option
+from oah.cli.parsing.spec_options import (
     Spec,
     list_session_flags,
     merge_specs,
@@ -29,7 +28,8 @@ from oah.cli.spec_options import (
     run_options,
     session_options,
 )
-from oah.cli.waiting import describe_state, progress_bar
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 from oah.core.parsing.names import normalize_name
 from oah.core.parsing.values import parse_duration
 from oah.errors import InvalidRequest, OahError, PayloadTooLarge, RequestError

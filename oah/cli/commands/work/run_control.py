@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, omit_unset, read_text
-from oah.cli.confirmation import confirm
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.confirmation import confirm
+from oah.cli.display.output import emit_json, field, format_cell, json_option, print_list
 from oah.cli.errors import Exit, exit_code, print_error
-from oah.cli.needs import Need, needs
-from oah.cli.output import emit_json, field, format_cell, json_option, print_list
-from oah.cli.run_filters import reject_empty_filters, run_filter_options
+from oah.cli.parsing.arguments import DURATION, omit_unset, read_text
+from oah.cli.parsing.run_filters import reject_empty_filters, run_filter_options
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 from oah.core.dialogue.config.versions import is_older
 from oah.errors import Forbidden, InvalidRequest, OahError
 

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.arguments import DURATION, read_text
-from oah.cli.confirmation import discard_typed_input
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.interrupted_tasks import find_lost_wait
-from oah.cli.output import emit_json, field, format_cell, id_cell, json_option, print_list
-from oah.cli.patch_output import format_patch_line
-from oah.cli.task_choice import can_ask, choose_session, name_session
+from oah.cli.display.confirmation import discard_typed_input
+from oah.cli.display.output import emit_json, field, format_cell, id_cell, json_option, print_list
+from oah.cli.display.patch_output import format_patch_line
+from oah.cli.parsing.arguments import DURATION, read_text
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.tasks.interrupted_tasks import find_lost_wait
+from oah.cli.tasks.task_choice import can_ask, choose_session, name_session
 from oah.core.parsing.patch import compare_texts
 from oah.errors import Conflict, NotFound, OahError
 

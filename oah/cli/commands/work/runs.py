@@ -8,33 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.agent_arguments import rebase_attachment
-from oah.cli.arguments import (
-    DURATION,
-    file_option,
-    limit_option,
-    omit_unset,
-    read_input,
-    workspace_option,
-)
 from oah.cli.commands.work.attach import attach_run
 from oah.cli.commands.work.diffs import diff
 from oah.cli.commands.work.run_batch import batch
 from oah.cli.commands.work.run_control import cancel, steer
 from oah.cli.commands.work.run_steps import format_question, give_input, steps, wait_children
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.errors import (
-    Exit,
-    get_error_code,
-    print_error,
-    print_file_warnings,
-    print_run_warnings,
-    print_start_files,
-    print_warning,
-)
-from oah.cli.near_misses import AdvisingGroup
-from oah.cli.needs import Need, needs
-from oah.cli.output import (
+from oah.cli.display.output import (
     Column,
     emit_json,
     field,
@@ -46,15 +25,36 @@ from oah.cli.output import (
     print_list,
     write_text,
 )
-from oah.cli.run_filters import run_filter_options
-from oah.cli.spec_options import (
+from oah.cli.display.waiting import get_wait_code, report_waiting
+from oah.cli.errors import (
+    Exit,
+    get_error_code,
+    print_error,
+    print_file_warnings,
+    print_run_warnings,
+    print_start_files,
+    print_warning,
+)
+from oah.cli.parsing.agent_arguments import rebase_attachment
+from oah.cli.parsing.arguments import (
+    DURATION,
+    file_option,
+    limit_option,
+    omit_unset,
+    read_input,
+    workspace_option,
+)
+from oah.cli.parsing.near_misses import AdvisingGroup
+from oah.cli.parsing.run_filters import run_filter_options
+from oah.cli.parsing.spec_options import (
     Spec,
     reject_session_options,
     run_options,
     session_options,
     to_submit_arguments,
 )
-from oah.cli.waiting import get_wait_code, report_waiting
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 
 if TYPE_CHECKING:
     from oah.client import Client, Event

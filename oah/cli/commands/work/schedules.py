@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import TIMEZONE, limit_option, omit_unset, read_text, workspace_option
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.needs import Need, needs
-from oah.cli.output import Column, emit_json, field, format_age, json_option, print_item, print_list
-from oah.cli.spec_options import (
+from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_item, print_list
+from oah.cli.parsing.arguments import TIMEZONE, limit_option, omit_unset, read_text, workspace_option
+from oah.cli.parsing.spec_options import (
     Spec,
     merge_specs,
     reject_session_options,
     run_options,
     session_options,
 )
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 
 if TYPE_CHECKING:
     from oah.core import documents

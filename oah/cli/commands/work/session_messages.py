@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import DURATION, limit_option, omit_unset, read_text
-from oah.cli.connection import Connection, pass_connection
+from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_list
 from oah.cli.errors import print_warning
-from oah.cli.needs import Need, needs
-from oah.cli.output import Column, emit_json, field, format_age, json_option, print_list
+from oah.cli.parsing.arguments import DURATION, limit_option, omit_unset, read_text
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import OahError
 

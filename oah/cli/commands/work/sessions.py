@@ -8,21 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.arguments import (
-    limit_option,
-    omit_unset,
-    search_option,
-    selection_options,
-    workspace_option,
-)
 from oah.cli.commands.work.attach import attach_session
 from oah.cli.commands.work.diffs import apply, discard, publish, session_diff
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.interrupted_tasks import list_tasks
-from oah.cli.near_misses import AdvisingGroup
-from oah.cli.output import (
+from oah.cli.display.output import (
     Column,
     emit_json,
     field,
@@ -33,13 +23,23 @@ from oah.cli.output import (
     print_limit_notice,
     print_list,
 )
-from oah.cli.spec_options import (
+from oah.cli.display.unknown_pool import warn_about_unknown_pool
+from oah.cli.display.unsaved_files import warn_about_unsaved_files
+from oah.cli.parsing.arguments import (
+    limit_option,
+    omit_unset,
+    search_option,
+    selection_options,
+    workspace_option,
+)
+from oah.cli.parsing.near_misses import AdvisingGroup
+from oah.cli.parsing.spec_options import (
     Spec,
     session_options,
 )
-from oah.cli.task_table import print_next_steps, print_tasks
-from oah.cli.unknown_pool import warn_about_unknown_pool
-from oah.cli.unsaved_files import warn_about_unsaved_files
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.tasks.interrupted_tasks import list_tasks
+from oah.cli.tasks.task_table import print_next_steps, print_tasks
 
 if TYPE_CHECKING:
     from oah.core import documents

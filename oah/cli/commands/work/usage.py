@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.arguments import Parsed, actor_option, omit_unset, workspace_option
-from oah.cli.connection import Connection, pass_connection
-from oah.cli.output import emit_json, field, json_option, print_list
+from oah.cli.display.output import emit_json, field, json_option, print_list
+from oah.cli.parsing.arguments import Parsed, actor_option, omit_unset, workspace_option
+from oah.cli.server_access.connection import Connection, pass_connection
 from oah.core.parsing.values import parse_timestamp
 from oah.errors import Forbidden, InvalidRequest
 

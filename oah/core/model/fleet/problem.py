@@ -47,7 +47,7 @@ class HeldRuns:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Problem:
+class DetectedProblem:
     """A current fault that needs a person, with its culprit and the commands that cure it.
 
     `documents.CurrentProblem` describes the fields. A text that does not apply is empty.

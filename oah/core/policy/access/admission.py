@@ -31,7 +31,7 @@ MAX_TYPED_LINE_BYTES = 4_000
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class AdmissionRules:
     """Input limits. Sizes are in UTF-8 bytes."""
 
     input_bytes: int = 1024 * 1024
@@ -74,7 +74,7 @@ def validate_text(text: str, *, field_name: str, limit: int, empty: bool = True)
     return text
 
 
-def validate_run_input(text: str, rules: Rules) -> str:
+def validate_run_input(text: str, rules: AdmissionRules) -> str:
     """Validate and return a run's input.
 
     Raises:
@@ -101,7 +101,7 @@ def validate_typed_text(text: str) -> None:
         raise PayloadTooLarge(f"a line of the text is longer than {MAX_TYPED_LINE_BYTES} bytes")
 
 
-def validate_document(value: Mapping[str, Any], *, field_name: str, rules: Rules) -> Mapping[str, Any]:
+def validate_document(value: Mapping[str, Any], *, field_name: str, rules: AdmissionRules) -> Mapping[str, Any]:
     """Validate and return a free-form JSON document, such as metadata.
 
     Raises:
@@ -114,7 +114,7 @@ def validate_document(value: Mapping[str, Any], *, field_name: str, rules: Rules
     return value
 
 
-def validate_options(options: Mapping[str, Any], rules: Rules) -> None:
+def validate_options(options: Mapping[str, Any], rules: AdmissionRules) -> None:
     """Check that each option of a session or run can be stored. Raises `InvalidRequest` or `PayloadTooLarge`."""
     for name, value in options.items():
         validate_document(value, field_name=name, rules=replace(rules, document_bytes=rules.input_bytes))
@@ -144,7 +144,7 @@ def _validate_and_measure(value: Any, field_name: str, depth: int) -> int:
             raise InvalidRequest(f"{field_name} contains a value that is not valid JSON")
 
 
-def validate_environment(env: Mapping[str, EnvValue], rules: Rules) -> Mapping[str, EnvValue]:
+def validate_environment(env: Mapping[str, EnvValue], rules: AdmissionRules) -> Mapping[str, EnvValue]:
     """Validate an agent's extra environment variables without resolving secrets.
 
     Raises:
@@ -190,7 +190,9 @@ def validate_priority(value: int) -> int:
     return value
 
 
-def validate_duration(seconds: float | None, *, field_name: str, rules: Rules, zero: bool = False) -> timedelta | None:
+def validate_duration(
+    seconds: float | None, *, field_name: str, rules: AdmissionRules, zero: bool = False
+) -> timedelta | None:
     """Convert seconds to a duration, or raise `InvalidRequest` if out of range. Set `zero` to allow 0."""
     if seconds is None:
         return None
@@ -201,7 +203,9 @@ def validate_duration(seconds: float | None, *, field_name: str, rules: Rules, z
     return timedelta(seconds=seconds)
 
 
-def validate_timestamp(value: datetime | None, *, field_name: str, now: datetime, rules: Rules) -> datetime | None:
+def validate_timestamp(
+    value: datetime | None, *, field_name: str, now: datetime, rules: AdmissionRules
+) -> datetime | None:
     """Return the timestamp if it has a time zone and is in range, or raise `InvalidRequest`."""
     if value is None:
         return None

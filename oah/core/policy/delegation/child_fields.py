@@ -20,7 +20,7 @@ from oah.core.model.sessions.ancestors import list_ancestors_of_child
 from oah.core.model.sessions.delegation import Delegated
 from oah.core.model.sessions.session import Session, secret_names
 from oah.core.options import ANCESTORS, DELEGATED, INHERITED_HOSTS, SessionOptions
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.delegation.inheritance import inherit_provider, limit_permissions, request_delegate
 from oah.core.policy.isolation.hosts import require_within
 from oah.core.policy.runs.children import ChildAllowlist, resolve_parent
@@ -45,7 +45,7 @@ class Parent:
     run_id: RunId
     reach: ChildAllowlist
     setup_hosts: Sequence[str]
-    rules: Rules
+    rules: AdmissionRules
 
 
 def derive_child(requested: Session, parent: Parent) -> Session:

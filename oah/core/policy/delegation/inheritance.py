@@ -13,7 +13,7 @@ from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.sessions.delegation import Delegated
 from oah.core.model.sessions.session import EnvValue, Session
 from oah.core.options import DELEGATED, REWOUND_TO, Permissions, SessionOptions
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.providers.caller import EXPORTED_ENDPOINTS
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.core.policy.repositories.definitions import for_fork
@@ -37,7 +37,7 @@ def derive_session(source: Session, session_id: SessionId, *, by: str | None) ->
 
 
 def request_delegate(
-    lead: Session, session_id: SessionId, delegated: Delegated, *, agent: str, rules: Rules
+    lead: Session, session_id: SessionId, delegated: Delegated, *, agent: str, rules: AdmissionRules
 ) -> Session:
     """Return the child that a lead requests. It has a directory of its own, and can neither publish nor delegate."""
     child = derive_session(lead, session_id, by=None)
@@ -58,7 +58,7 @@ def request_delegate(
     )
 
 
-def switch_agent(session: Session, agent: str, rules: Rules) -> Session:
+def switch_agent(session: Session, agent: str, rules: AdmissionRules) -> Session:
     """Return a session's settings for another agent. Raises RequestError if that agent would have more rights."""
     supported = rules.agent_options.get(agent)
     dropped = {"model", "effort", "permissions"} | {"instructions", "mcp_servers"}.difference(supported or ())
@@ -76,7 +76,7 @@ def switch_agent(session: Session, agent: str, rules: Rules) -> Session:
     return replace(session, lane=Lane(session.lane.pool, agent), options=options, env=env)
 
 
-def follow_lead(child: Session, lead: Session, rules: Rules) -> dict[str, Any]:
+def follow_lead(child: Session, lead: Session, rules: AdmissionRules) -> dict[str, Any]:
     """Return the changes that give a child its lead's current level and settings, which can change between runs."""
     agent = child.lane.profile
     switched = switch_agent(lead, agent, rules)
@@ -86,7 +86,7 @@ def follow_lead(child: Session, lead: Session, rules: Rules) -> dict[str, Any]:
     return changes if level is None or level == find_level(child, rules) else {**changes, "permissions": level}
 
 
-def limit_permissions(child: Session, parent: Session, rules: Rules) -> Session:
+def limit_permissions(child: Session, parent: Session, rules: AdmissionRules) -> Session:
     """Keep a requested child within its parent's effective level. Raises Forbidden `child_permissions`.
 
     OAH does not know the level of a parent that has only arguments for its program.
@@ -105,14 +105,14 @@ def limit_permissions(child: Session, parent: Session, rules: Rules) -> Session:
     return child if level is None else replace(child, options={**child.options, "permissions": level})
 
 
-def _choose_level(agent: str, limit: Permissions, rules: Rules) -> Permissions | None:
+def _choose_level(agent: str, limit: Permissions, rules: AdmissionRules) -> Permissions | None:
     """Return the agent's highest level up to `limit`. A worker checks a profile that only it knows."""
     supported = rules.agent_options.get(agent)
     allowed = reversed(_LEVELS[: _LEVELS.index(limit) + 1])
     return next((each for each in allowed if supported is None or f"permissions={each}" in supported), None)
 
 
-def inherit_provider(child: Session, parent: Session, rules: Rules) -> Session:
+def inherit_provider(child: Session, parent: Session, rules: AdmissionRules) -> Session:
     """Give a child of the same agent its parent's key and endpoint, unless it has a key or another destination."""
     own = rules.providers.get(child.lane.profile)
     if own is None or child.lane.profile != parent.lane.profile:

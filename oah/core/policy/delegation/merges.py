@@ -10,7 +10,7 @@ from enum import Enum, auto
 from fnmatch import fnmatchcase
 
 from oah.core.parsing.patch import FilePatch
-from oah.core.policy.runs.auto_answer import ASK_ALWAYS, Deny, Rules, decide, describe_tool_call
+from oah.core.policy.runs.auto_answer import ASK_ALWAYS, AnswerRules, Deny, decide, describe_tool_call
 from oah.core.policy.sessions.path_rules import restricts_editing
 
 _SHARED_SETTINGS = (".agents", ".mcp.json")
@@ -36,7 +36,7 @@ class EditLimits:
     agent_files: Sequence[str] = ()
     has_all_permissions: bool = False
     rules: Sequence[str] = ()
-    answers: Rules = ASK_ALWAYS
+    answers: AnswerRules = ASK_ALWAYS
 
     def forbids(self, path: str) -> bool:
         """Return whether `apply` must withhold a change of this path below `top`."""

@@ -18,7 +18,7 @@ Order = tuple[tuple[Lane, ReadyClass], ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class ClaimOrderRules:
     """Round-robin weights for each class.
 
     `subagent_reserve` slots accept only `resume` and `subagent` work, so that parents waiting for children cannot fill
@@ -33,7 +33,7 @@ class Rules:
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class ClaimOrderView:
     """The worker's lanes and idle slots, and whether it can accept a suspect session."""
 
     lanes: tuple[Lane, ...]
@@ -44,7 +44,7 @@ class View:
 
 
 @cache
-def build_class_cycle(rules: Rules) -> tuple[ReadyClass, ...]:
+def build_class_cycle(rules: ClaimOrderRules) -> tuple[ReadyClass, ...]:
     """Build one cycle of classes using smooth weighted round-robin."""
     weights = {
         ReadyClass.INTERACTIVE: rules.interactive,
@@ -64,7 +64,7 @@ def build_class_cycle(rules: Rules) -> tuple[ReadyClass, ...]:
     return tuple(cycle)
 
 
-def build_claim_order(view: View, rules: Rules, *, counter: int) -> Order:
+def build_claim_order(view: ClaimOrderView, rules: ClaimOrderRules, *, counter: int) -> Order:
     """Return the (lane, class) pairs to search, in order, for claim number `counter`."""
     if not view.lanes:
         return ()

@@ -10,14 +10,14 @@ from oah.core.model.sessions.session import HoldReason, Placement
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class PlacementRules:
     """An owner is valid while its liveness mark is younger than `lease`."""
 
     lease: timedelta
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class PlacementView:
     """State of a session with queued runs. `mark_age` is None if it has no owner row."""
 
     eligible: ReadyClass | None
@@ -53,7 +53,7 @@ class PutLeased:
 Decision = InPlace | PutReady | PutHeld | PutLeased
 
 
-def evaluate_placement(view: View, rules: Rules) -> Decision:
+def evaluate_placement(view: PlacementView, rules: PlacementRules) -> Decision:
     """Choose a repair. An owner takes precedence over holds, and holds over eligible runs.
 
     Existing leases are left alone: a mismatched one is a claim in flight or will expire. Stale owners are left to

@@ -40,7 +40,7 @@ class Memory:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class View:
+class CapacityView:
     """A worker's occupancy.
 
     Attributes:
@@ -67,7 +67,7 @@ class StartedAgent:
     current: int
 
 
-def compute_room(view: View, *, weight: int, expected_bytes: int) -> Room:
+def compute_room(view: CapacityView, *, weight: int, expected_bytes: int) -> Room:
     """Return how many more runs fit, and which limit decides that.
 
     Each run needs `weight` slots and `expected_bytes` of memory.
@@ -87,7 +87,7 @@ def count_excess_waiting(waiting: int, limit: int) -> int:
     return max(waiting - limit, 0)
 
 
-def count_fitting_agents(view: View, expected_bytes: int) -> int | None:
+def count_fitting_agents(view: CapacityView, expected_bytes: int) -> int | None:
     """Return how many more agents fit in memory, or None if that is unknown.
 
     A worker without a running agent accepts one, because an estimate alone must not stop a queue for ever. The

@@ -50,7 +50,7 @@ class Usage:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rules:
+class PressureRules:
     """Pressure thresholds in the units of `Usage`. A threshold of 0 disables its check.
 
     Pressure lasts at least `hold`, and ends when usage falls below `threshold * (1 - hysteresis)`.
@@ -87,7 +87,9 @@ class Pressure:
         return tuple(str(resource) for resource in Resource if resource in self.since)
 
 
-def evaluate_pressure(usage: Usage, rules: Rules, before: Pressure, *, now: float, idle: bool = False) -> Pressure:
+def evaluate_pressure(
+    usage: Usage, rules: PressureRules, before: Pressure, *, now: float, idle: bool = False
+) -> Pressure:
     """Return the new pressure state. A resource that cannot be measured is not under pressure."""
     since: dict[Resource, float] = {}
     for resource in Resource:
@@ -100,7 +102,7 @@ def evaluate_pressure(usage: Usage, rules: Rules, before: Pressure, *, now: floa
 
 
 def _is_under_pressure(
-    value: float | None, threshold: float, rules: Rules, *, started: float | None, now: float
+    value: float | None, threshold: float, rules: PressureRules, *, started: float | None, now: float
 ) -> bool:
     if value is None or threshold <= 0:
         return False

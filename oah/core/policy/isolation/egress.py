@@ -69,7 +69,7 @@ _EMBEDDING = (IPv6Network("::ffff:0:0/96"), IPv6Network("64:ff9b::/96"), IPv6Net
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class EgressRules:
     """Exceptions to the ban on non-public addresses.
 
     `allow_private` permits private, loopback and shared addresses. `allowed` permits specific networks. Unspecified and
@@ -147,7 +147,7 @@ def _invalid(reason: str) -> InvalidRequest:
     return InvalidRequest(f"invalid URL: {reason}", code="invalid_url")
 
 
-def validate_target(where: Target, rules: Rules) -> None:
+def validate_target(where: Target, rules: EgressRules) -> None:
     """Check the URL's host without resolving it.
 
     Raises:
@@ -168,7 +168,7 @@ def validate_target(where: Target, rules: Rules) -> None:
         )
 
 
-def get_denial_reason(address: str, rules: Rules) -> str | None:
+def get_denial_reason(address: str, rules: EgressRules) -> str | None:
     """Return why an address is disallowed, or None if it is allowed.
 
     Raises:

@@ -91,4 +91,4 @@ def explain_refused_address(host: str, address: str) -> str | None:
         return None if host == address else f"{address} is a loopback address"
     if address in _METADATA_ADDRESSES:
         return f"{address} is a cloud's metadata service"
-    return egress.get_denial_reason(address, egress.Rules(allowed=_INTERNAL_NETWORKS))
+    return egress.get_denial_reason(address, egress.EgressRules(allowed=_INTERNAL_NETWORKS))

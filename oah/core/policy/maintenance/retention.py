@@ -53,7 +53,7 @@ class StorageKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rules:
+class RetentionRules:
     """Retention periods for finished records. None keeps them forever. The defaults match the settings."""
 
     events: timedelta | None = timedelta(days=14)
@@ -78,7 +78,7 @@ class PruneStep:
     age: timedelta
 
 
-def plan_pruning(rules: Rules) -> tuple[PruneStep, ...]:
+def plan_pruning(rules: RetentionRules) -> tuple[PruneStep, ...]:
     """Return the prune steps in deletion order. Closed sessions use the retention period of runs."""
     keys = max(rules.idempotency_keys, MIN_IDEMPOTENCY_RETENTION)
     runs = _get_run_retention(rules)
@@ -114,7 +114,7 @@ def compute_pause(worked: timedelta, *, has_deleted: bool, interval: timedelta) 
     return min(worked * (1 if has_deleted else 9), interval)
 
 
-def get_home_retention(rules: Rules) -> timedelta | None:
+def get_home_retention(rules: RetentionRules) -> timedelta | None:
     """Return the retention period for homes.
 
     It is shorter than that of sessions, because cleanup needs the session's row to know that it is closed.
@@ -123,7 +123,7 @@ def get_home_retention(rules: Rules) -> timedelta | None:
     return _shorter(rules.homes, None if runs is None else runs * _HOME_RETENTION_FRACTION)
 
 
-def _get_run_retention(rules: Rules) -> timedelta | None:
+def _get_run_retention(rules: RetentionRules) -> timedelta | None:
     return None if rules.runs is None else max(rules.runs, rules.idempotency_keys, MIN_IDEMPOTENCY_RETENTION)
 
 

@@ -24,7 +24,7 @@ from oah.core.model.messaging.bus import (
     MessageKind,
     ResponseStatus,
 )
-from oah.core.policy.access.admission import Rules, validate_options, validate_text
+from oah.core.policy.access.admission import AdmissionRules, validate_options, validate_text
 from oah.errors import InvalidRequest
 
 SIGNER_ID_LENGTH = 16
@@ -121,7 +121,7 @@ def _validate_specs(envelope: Envelope) -> None:
     specs = (envelope.session, envelope.run)
     if not all(isinstance(spec, dict | None) for spec in specs):
         raise InvalidRequest("session and run must be objects", code="invalid_envelope")
-    validate_options({"session": envelope.session, "run": envelope.run}, Rules())
+    validate_options({"session": envelope.session, "run": envelope.run}, AdmissionRules())
     validate_text(_encode_json(specs), field_name="the JSON of session and run", limit=MAX_PAYLOAD_BYTES)
 
 

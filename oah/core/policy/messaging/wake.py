@@ -18,7 +18,7 @@ UNRECOVERABLE = "session_unrecoverable"
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class WakeRules:
     """Wake limits.
 
     `pause` is the minimum interval between agent starts. Wakes are disabled after `failures` consecutive failures.
@@ -29,7 +29,7 @@ class Rules:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class View:
+class WakeView:
     """State of a session, read under its row lock."""
 
     waiting: int
@@ -90,7 +90,7 @@ class Undeliverable:
 Decision = Wake | SkipWake | Undeliverable
 
 
-def decide(view: View) -> Decision:
+def decide(view: WakeView) -> Decision:
     """Decide how to handle a session's pending messages."""
     if view.waiting <= 0:
         return SkipWake(WakeSkipReason.NOTHING_WAITS)
@@ -110,6 +110,6 @@ def decide(view: View) -> Decision:
     return SkipWake(WakeSkipReason.STOPPED) if view.stopped else Wake(max(view.pause_left, timedelta(0)))
 
 
-def should_disable_wakes(failures: int, rules: Rules) -> bool:
+def should_disable_wakes(failures: int, rules: WakeRules) -> bool:
     """Return whether this many consecutive failures should disable wakes."""
     return failures >= rules.failures

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 
 from oah.core.model.dispatch.breaker import Avoidance, Breaker, CircuitKind
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.fleet.problem import HeldRuns, Problem, ProblemKind, Severity
+from oah.core.model.fleet.problem import DetectedProblem, HeldRuns, ProblemKind, Severity
 from oah.core.model.fleet.worker import WorkerReport, describe_pressure
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.providers.provider_error import ProviderError
@@ -149,7 +149,7 @@ class WakeChain:
     since: datetime
 
 
-def describe_breaker(found: OpenBreaker, now: datetime) -> Problem:
+def describe_breaker(found: OpenBreaker, now: datetime) -> DetectedProblem:
     """Return the problem of an open breaker. The incident includes the failures before earlier breakers closed."""
     breaker = found.breaker
     circuit = breaker.circuit
@@ -169,7 +169,7 @@ def describe_breaker(found: OpenBreaker, now: datetime) -> Problem:
     cures = [format_command("secret", "set", name, "--workspace", found.workspace) for name in secrets]
     if len(cures) != 1 or breaker.code == ProviderError.QUOTA:  # Of several secrets, one may be healthy.
         cures = [format_command("resume", "breaker", circuit.id)]
-    return Problem(
+    return DetectedProblem(
         kind=kind,
         cause=breaker.code,
         culprit=secrets[0] if secrets else circuit.subject,
@@ -210,7 +210,7 @@ def _find_start(since: datetime, failure_times: Iterable[datetime]) -> datetime:
     return since
 
 
-def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[Problem]:
+def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[DetectedProblem]:
     """Yield the faults that workers report about themselves. A busy worker's high load or memory is none."""
     serving = [each for each in workers if not (each.cordoned or each.draining)]
     severity = Severity.ERROR if all(each.pressure for each in serving) else Severity.WARNING
@@ -218,7 +218,7 @@ def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[Problem]:
         for profile, fault in worker.faults.items():
             effect = "no healthy worker can take its runs" if profile in worker.profiles else "its peers take the runs"
             filters = ["--worker", worker.name, "--agent", profile, "--error-code", fault.code]
-            yield Problem(
+            yield DetectedProblem(
                 kind=ProblemKind.BROKEN_WORKER,
                 cause=fault.code,
                 culprit=worker.name,
@@ -230,7 +230,7 @@ def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[Problem]:
             )
         yield from (_describe_avoidance(worker, each) for each in worker.avoidances if each.is_confirmed)
         if pressure := set(worker.pressure) - ({"load", "memory"} if worker.busy else set()):
-            yield Problem(
+            yield DetectedProblem(
                 kind=ProblemKind.WORKER_PRESSURE,
                 cause=min(pressure),
                 culprit=worker.name,
@@ -241,9 +241,9 @@ def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[Problem]:
             )
 
 
-def _describe_avoidance(worker: WorkerReport, found: Avoidance) -> Problem:
+def _describe_avoidance(worker: WorkerReport, found: Avoidance) -> DetectedProblem:
     filters = ["--worker", worker.name, "--workspace", found.workspace, "--agent", found.profile]
-    return Problem(
+    return DetectedProblem(
         kind=ProblemKind.BROKEN_WORKER,
         cause=found.code,
         culprit=worker.name,
@@ -267,7 +267,7 @@ def find_failures(
     breakers: Sequence[OpenBreaker],
     workers: Sequence[WorkerReport],
     list_failure_times: Callable[[str, str], Sequence[datetime]],
-) -> Iterator[Problem]:
+) -> Iterator[DetectedProblem]:
     """Yield the workers and pools whose failures no breaker explains.
 
     `list_failure_times` returns when a pool's runs have failed with an error code, newest first.
@@ -294,7 +294,7 @@ def find_failures(
             yield _describe_pool(outcomes, code, failed, list_failure_times(pool, code))
 
 
-def grade_failures(problem: Problem, endings: Iterable[Endings]) -> Problem:
+def grade_failures(problem: DetectedProblem, endings: Iterable[Endings]) -> DetectedProblem:
     """Make a problem an error if it is behind the failures of a pool in which many runs fail."""
     if problem.kind not in _CAUSES_OF_FAILURES:
         return problem
@@ -337,11 +337,11 @@ def _count_errors(endings: Iterable[Endings]) -> Counter[str]:
     return errors
 
 
-def _describe_outlier(failed: Sequence[Endings]) -> Problem:
+def _describe_outlier(failed: Sequence[Endings]) -> DetectedProblem:
     worker = failed[0].worker
     [(code, runs)] = _count_errors(failed).most_common(1)
     since = min(each.since for each in failed)
-    return Problem(
+    return DetectedProblem(
         kind=ProblemKind.BROKEN_WORKER,
         cause=code,
         culprit=worker,
@@ -356,12 +356,14 @@ def _describe_outlier(failed: Sequence[Endings]) -> Problem:
     )
 
 
-def _describe_pool(outcomes: PoolOutcomes, code: str, failed: Sequence[Endings], times: Sequence[datetime]) -> Problem:
+def _describe_pool(
+    outcomes: PoolOutcomes, code: str, failed: Sequence[Endings], times: Sequence[datetime]
+) -> DetectedProblem:
     since = _find_start(min(each.since for each in failed), times)
     workspaces = {each.workspace for each in failed}
     workspace = min(workspaces) if len(workspaces) == 1 else ""
     filters = ["--pool", outcomes.pool, "--error-code", code, *(["--workspace", workspace] if workspace else [])]
-    return Problem(
+    return DetectedProblem(
         kind=ProblemKind.FAILING_POOL,
         cause=code,
         culprit=outcomes.pool,
@@ -382,7 +384,7 @@ def _name_cause(code: str, failed: Sequence[Endings]) -> str:
     return f"{code} (a command is missing)" if 2 * lacking > sum(each.runs for each in failed) else code
 
 
-def find_silence(runs: Iterable[SilentRun]) -> Iterator[Problem]:
+def find_silence(runs: Iterable[SilentRun]) -> Iterator[DetectedProblem]:
     """Yield one problem for the silent runs of each workspace and lane."""
     groups: dict[tuple[str, Lane], list[SilentRun]] = defaultdict(list)
     for run in sorted(runs, key=lambda each: each.since):
@@ -390,7 +392,7 @@ def find_silence(runs: Iterable[SilentRun]) -> Iterator[Problem]:
     minutes = SILENCE // timedelta(minutes=1)
     for (workspace, lane), silent in groups.items():
         ids = [run.id for run in silent[:_MAX_LISTED_RUNS]]
-        yield Problem(
+        yield DetectedProblem(
             kind=ProblemKind.SILENT_RUNS,
             culprit=lane.profile,
             workspace=workspace,
@@ -402,10 +404,10 @@ def find_silence(runs: Iterable[SilentRun]) -> Iterator[Problem]:
         )
 
 
-def find_wake_chains(chains: Iterable[WakeChain]) -> Iterator[Problem]:
+def find_wake_chains(chains: Iterable[WakeChain]) -> Iterator[DetectedProblem]:
     """Yield a problem for each long chain."""
     for chain in (each for each in chains if each.length >= MIN_WAKE_CHAIN):
-        yield Problem(
+        yield DetectedProblem(
             kind=ProblemKind.WAKE_CHAIN,
             culprit=chain.sessions[0],
             workspace=chain.workspace,
@@ -416,7 +418,7 @@ def find_wake_chains(chains: Iterable[WakeChain]) -> Iterator[Problem]:
         )
 
 
-def describe_quarantine(found: Quarantine) -> Problem:
+def describe_quarantine(found: Quarantine) -> DetectedProblem:
     """Return the problem of a workspace's quarantined runs. A person must inspect them, so no command requeues them."""
     runs = sum(found.reasons.values())
     reasons = (
@@ -424,7 +426,7 @@ def describe_quarantine(found: Quarantine) -> Problem:
         for reason, count in sorted(found.reasons.items())
     )
     selection = ("--workspace", found.workspace, "--recovery-state", "quarantined")
-    return Problem(
+    return DetectedProblem(
         kind=ProblemKind.QUARANTINE,
         cause="worker_lost",
         culprit=found.workspace,
@@ -439,9 +441,9 @@ def describe_quarantine(found: Quarantine) -> Problem:
     )
 
 
-def describe_dead_letters(found: Tally) -> Problem:
+def describe_dead_letters(found: Tally) -> DetectedProblem:
     """Return the problem of a workspace's undeliverable messages and events."""
-    return Problem(
+    return DetectedProblem(
         kind=ProblemKind.DEAD_LETTERS,
         culprit=found.workspace,
         workspace=found.workspace,
@@ -451,9 +453,9 @@ def describe_dead_letters(found: Tally) -> Problem:
     )
 
 
-def describe_flood(backlog: Backlog, pool: str, since: datetime, slots: int) -> Problem:
+def describe_flood(backlog: Backlog, pool: str, since: datetime, slots: int) -> DetectedProblem:
     """Return the problem of a flood. The cure leaves half of the pool's slots to the other workspaces."""
-    return Problem(
+    return DetectedProblem(
         kind=ProblemKind.FLOOD,
         culprit=backlog.workspace,
         workspace=backlog.workspace,
@@ -474,9 +476,9 @@ def count_charged_runs(workers: Iterable[WorkerReport], workspace_id: WorkspaceI
 
 def describe_crowding(
     workspace: str, pool: str, waiting: int, ages: Mapping[RunId, timedelta], now: datetime
-) -> Problem:
+) -> DetectedProblem:
     """Return the problem of a workspace whose `waiting` runs keep its queued ones from idle slots."""
-    return Problem(
+    return DetectedProblem(
         kind=ProblemKind.LONG_WAITS,
         cause="waiting_runs",
         culprit=workspace,

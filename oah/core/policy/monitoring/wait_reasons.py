@@ -112,7 +112,7 @@ class CapUsage:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class View:
+class WaitingRunView:
     """State of a run, its dispatch shard and all registered workers."""
 
     status: RunStatus
@@ -153,7 +153,7 @@ def format_withdrawals(reasons: Mapping[str, int]) -> str:
     return "".join(f"; disabled on {count} worker(s): {reason}" for reason, count in reasons.items())
 
 
-def find_wait_reason(view: View) -> WaitReason | None:
+def find_wait_reason(view: WaitingRunView) -> WaitReason | None:
     """Return why the run is waiting, or None if it is not."""
     if view.status is RunStatus.WAITING_TOOL:
         return WaitReason(WaitCode.WAITING_INPUT, "waiting for an answer to the agent's question")
@@ -162,14 +162,14 @@ def find_wait_reason(view: View) -> WaitReason | None:
     return explain_queued_runs([view])[0]
 
 
-def explain_queued_runs(views: Sequence[View]) -> list[WaitReason]:
+def explain_queued_runs(views: Sequence[WaitingRunView]) -> list[WaitReason]:
     """Return why each queued run is waiting. All views must have the same workers and leader.
 
     The workers are checked once for all runs that need the same of them.
     """
     verdicts: dict[Hashable, WaitReason] = {}
 
-    def explain(view: View) -> WaitReason:
+    def explain(view: WaitingRunView) -> WaitReason:
         if blocked := _check_run(view) or _check_pause(view) or _check_budget(view) or _check_broker(view):
             return blocked
         home = view.home
@@ -182,7 +182,7 @@ def explain_queued_runs(views: Sequence[View]) -> list[WaitReason]:
     return [explain(view) for view in views]
 
 
-def _find_full_cap(view: View) -> CapUsage | None:
+def _find_full_cap(view: WaitingRunView) -> CapUsage | None:
     return next((cap for cap in view.caps if cap.active >= cap.limit), None)
 
 
@@ -195,7 +195,7 @@ def _add_new_workers(reason: WaitReason, workers: NewWorkers | None) -> WaitReas
     return WaitReason(reason.code, f"{reason.message}; {state}: {workers.reason}", data)
 
 
-def _check_run(view: View) -> WaitReason | None:
+def _check_run(view: WaitingRunView) -> WaitReason | None:
     """Check for a delay, a session hold or an earlier run."""
     data: dict[str, Any]
     if view.deferred:
@@ -228,7 +228,7 @@ def _build_breaker_reason(breaker: Breaker, until: datetime | None) -> WaitReaso
     return WaitReason(WaitCode.CIRCUIT_OPEN, text, data)
 
 
-def _check_pause(view: View) -> WaitReason | None:
+def _check_pause(view: WaitingRunView) -> WaitReason | None:
     if view.pause is None:
         return None
     group, pause = view.pause.group, view.pause
@@ -237,7 +237,7 @@ def _check_pause(view: View) -> WaitReason | None:
     return WaitReason(WaitCode.PAUSED, f"{text}: {pause.reason}" if pause.reason else text, data)
 
 
-def _check_budget(view: View) -> WaitReason | None:
+def _check_budget(view: WaitingRunView) -> WaitReason | None:
     until = view.over_budget_until
     if until is None:
         return None
@@ -245,7 +245,7 @@ def _check_budget(view: View) -> WaitReason | None:
     return WaitReason(WaitCode.BUDGET_EXHAUSTED, message, {"until": until})
 
 
-def _check_broker(view: View) -> WaitReason | None:
+def _check_broker(view: WaitingRunView) -> WaitReason | None:
     if view.broker_unavailable:
         return WaitReason(WaitCode.BROKER_AWAY, "Redis is unavailable or full; dispatch resumes when it is back")
     if view.rebuilding:
@@ -285,7 +285,7 @@ _LIMIT_TEXTS: dict[str, str] = {
 }
 
 
-def _find_limit(worker: WorkerReport, view: View) -> str | None:
+def _find_limit(worker: WorkerReport, view: WaitingRunView) -> str | None:
     """Return why a worker that does not take the run leaves slots idle, or None if it has too few idle slots."""
     profile = view.lane.profile
     if worker.capacity - worker.used_slots < worker.weights.get(profile, 1):
@@ -297,7 +297,7 @@ def _find_limit(worker: WorkerReport, view: View) -> str | None:
     return "suspect" if worker.free_capacity_for(profile, subagent=view.subagent) else "reserve"
 
 
-def _build_slot_reason(workers: Sequence[WorkerReport], view: View) -> WaitReason:
+def _build_slot_reason(workers: Sequence[WorkerReport], view: WaitingRunView) -> WaitReason:
     limits = Counter(str(limit) for worker in workers if (limit := _find_limit(worker, view)))
     causes = "".join(f"; on {count} worker(s), {_LIMIT_TEXTS[limit]}" for limit, count in sorted(limits.items()))
     data = {"workers": len(workers), "slots": sum(w.capacity for w in workers), "suspect": view.suspect}
@@ -313,7 +313,7 @@ def _build_host_reason(lane: Lane, host: str, closed: int) -> WaitReason:
     return WaitReason(WaitCode.NO_WORKER, text, {"lane": str(lane), "workers": closed, "withdrawn": {}})
 
 
-def _check_workers(view: View) -> WaitReason:
+def _check_workers(view: WaitingRunView) -> WaitReason:
     """Check worker availability, caps, resource pressure and free slots."""
     data: dict[str, Any]
     serving = [w for w in view.workers if w.serves(view.lane) and w.state is not WorkerState.STOPPING]

@@ -14,7 +14,7 @@ from datetime import timedelta
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class ClockJumpRules:
     """The limits for detecting a jump.
 
     Attributes:
@@ -63,12 +63,12 @@ class ClockState:
         return self.imprecise or boottime < self.hold_until
 
 
-def create_clock_state(boottime: float, rules: Rules) -> ClockState:
+def create_clock_state(boottime: float, rules: ClockJumpRules) -> ClockState:
     """Create the initial state. A new leader has no baseline, so recovery waits for one lease period."""
     return ClockState(hold_until=boottime + rules.lease.total_seconds())
 
 
-def record_clock_sample(seen: ClockState, reading: ClockSample, rules: Rules) -> ClockState:
+def record_clock_sample(seen: ClockState, reading: ClockSample, rules: ClockJumpRules) -> ClockState:
     """Add a sample and return the new state, suspending recovery if the clock has jumped."""
     if reading.uncertainty > rules.margin.total_seconds() / 2:
         return ClockState(seen.samples, seen.hold_until, seen.last_step, imprecise=True)

@@ -37,7 +37,7 @@ MAX_UNCOUNTED_LOSSES = 20
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class RecoveryRules:
     """The recovery strategy and the maximum number of requeues per run (0 allows none)."""
 
     strategy: Strategy
@@ -76,7 +76,7 @@ def parse_override(strategy: str | None, max_attempts: int | None) -> Override:
 class ResolvedRecoveryRules:
     """The effective rules for a run and the source of each setting."""
 
-    rules: Rules
+    rules: RecoveryRules
     strategy_from: Source
     max_attempts_from: Source
 
@@ -87,7 +87,7 @@ class ResolvedRecoveryRules:
 
 
 def resolve(
-    deployment: Rules,
+    deployment: RecoveryRules,
     *,
     run: Override = NO_OVERRIDE,
     profile: Override = NO_OVERRIDE,
@@ -112,11 +112,11 @@ def resolve(
             strategy, strategy_from = layer.strategy, source
         if layer.max_attempts is not None:
             attempts, attempts_from = layer.max_attempts, source
-    return ResolvedRecoveryRules(Rules(strategy, attempts), strategy_from, attempts_from)
+    return ResolvedRecoveryRules(RecoveryRules(strategy, attempts), strategy_from, attempts_from)
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class LostRunView:
     """State of the lost owner's run. `status` is None if there is no run."""
 
     status: RunStatus | None
@@ -168,7 +168,7 @@ class DropOwner:
 Decision = Requeue | Fail | Quarantine | Cancel | DropOwner
 
 
-def decide(view: View, rules: Rules) -> Decision:
+def decide(view: LostRunView, rules: RecoveryRules) -> Decision:
     """Choose the recovery action for an orphaned session."""
     if view.status is None or not view.status.active:
         return DropOwner("no_active_run")
@@ -185,7 +185,7 @@ def decide(view: View, rules: Rules) -> Decision:
     return Requeue("automatic_requeue")
 
 
-def takes_last_attempt(view: View, rules: Rules) -> bool:
+def takes_last_attempt(view: LostRunView, rules: RecoveryRules) -> bool:
     """Return whether this loss requeues the run, but the next one would quarantine it."""
     decision = decide(view, rules)
     return isinstance(decision, Requeue) and decision.counted and view.recovery_attempts + 1 >= rules.max_attempts

@@ -16,14 +16,14 @@ from oah.core.model.sessions.session import Placement
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class OrphanRules:
     """`lease` is the lifetime of both a Redis lease and a SQL liveness mark."""
 
     lease: timedelta
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class OrphanView:
     """An owner row and the broker's state for its session, read in that order.
 
     Attributes:
@@ -63,7 +63,7 @@ class Wait:
 Decision = Orphan | Restore | Wait
 
 
-def evaluate_owner(view: View, rules: Rules) -> Decision:
+def evaluate_owner(view: OrphanView, rules: OrphanRules) -> Decision:
     """Decide how to handle an owner row. A lease with a different claim token does not confirm this owner."""
     holds_lease = view.place in (Placement.LEASED, Placement.PARKED) and view.same_token
     if holds_lease and view.life is not None and view.life > timedelta(0):

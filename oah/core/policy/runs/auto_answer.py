@@ -110,7 +110,7 @@ def _covers(pattern: Pattern, command: str, dialog: list[str]) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class AnswerRules:
     """Workspace and profile rules, in evaluation order."""
 
     workspace: tuple[Rule, ...] = ()
@@ -126,7 +126,7 @@ class Rules:
         return tuple(rule.pattern.pattern for rule in denying if rule.pattern is not None)
 
 
-ASK_ALWAYS = Rules()
+ASK_ALWAYS = AnswerRules()
 
 PERMISSION_RULES: Mapping[str, tuple[Rule, ...]] = {
     "all": (
@@ -171,7 +171,7 @@ class Deny:
 Decision = AskUser | Approve | Deny
 
 
-def decide(question: Question, rules: Rules) -> Decision:
+def decide(question: Question, rules: AnswerRules) -> Decision:
     """Decide whether to approve, deny or forward a question."""
     if question.kind.is_blocking:
         return AskUser()

@@ -56,7 +56,7 @@ UNATTENDED_RETRIES = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rules:
+class RetryRules:
     """Effective retry settings.
 
     `initial` is the first delay, and `jitter` is the largest fraction randomly removed from a delay. `on` lists the
@@ -72,7 +72,7 @@ class Rules:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class View:
+class RetryView:
     """A finished attempt.
 
     Attributes:
@@ -115,7 +115,7 @@ class GiveUp:
 Decision = Retry | GiveUp
 
 
-def decide(view: View, rules: Rules, *, chance: float) -> Decision:
+def decide(view: RetryView, rules: RetryRules, *, chance: float) -> Decision:
     """Decide whether to retry an attempt. `chance` is a random value from 0 to 1, used for jitter."""
     if view.status is RunStatus.CANCELLED or view.stopped:
         return GiveUp(Reason.STOPPED)
@@ -131,7 +131,7 @@ def decide(view: View, rules: Rules, *, chance: float) -> Decision:
     return Retry(delay)
 
 
-def allow_pacing(rules: Rules, view: View) -> Rules:
+def allow_pacing(rules: RetryRules, view: RetryView) -> RetryRules:
     """Return retry rules that allow one more attempt if this one ended only to wait for its turn to publish.
 
     For any other attempt, `rules` is returned unchanged.
@@ -139,10 +139,10 @@ def allow_pacing(rules: Rules, view: View) -> Rules:
     if view.error_code != PUBLISH_PACED:
         return rules
     retries = max(rules.max_retries, view.failed_attempts + 1)
-    return Rules(max_retries=retries, initial=timedelta(seconds=30), jitter=0.5)
+    return RetryRules(max_retries=retries, initial=timedelta(seconds=30), jitter=0.5)
 
 
-def is_retryable(code: str | None, rules: Rules) -> bool:
+def is_retryable(code: str | None, rules: RetryRules) -> bool:
     """Return whether an error code is retryable. A missing code is not."""
     if code is None or code in NON_RETRYABLE_CODES:
         return False
@@ -151,7 +151,7 @@ def is_retryable(code: str | None, rules: Rules) -> bool:
     return code not in OPT_IN_RETRY_CODES
 
 
-def compute_retry_delay(failed_attempts: int, rules: Rules, *, chance: float) -> timedelta:
+def compute_retry_delay(failed_attempts: int, rules: RetryRules, *, chance: float) -> timedelta:
     """Return the jittered retry delay, given the number of failures before the current one."""
     max_delay = rules.maximum.total_seconds()
     first = rules.initial.total_seconds()
@@ -162,10 +162,10 @@ def compute_retry_delay(failed_attempts: int, rules: Rules, *, chance: float) ->
     return timedelta(seconds=full * (1 - rules.jitter * min(max(chance, 0.0), 1.0)))
 
 
-def apply_retry_options(rules: Rules, *overrides: RetryOptions) -> Rules:
+def apply_retry_options(rules: RetryRules, *overrides: RetryOptions) -> RetryRules:
     """Apply retry options to the rules. Later options take precedence."""
     for override in overrides:
-        rules = Rules(
+        rules = RetryRules(
             max_retries=_or_default(override.max_retries, rules.max_retries),
             initial=_or_default(override.initial, rules.initial),
             factor=_or_default(override.factor, rules.factor),

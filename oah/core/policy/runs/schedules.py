@@ -14,14 +14,14 @@ from oah.core.model.runs.schedule import Overlap
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class ScheduleRules:
     """`catch_up` is the maximum delay after which a fire time still produces a run."""
 
     catch_up: timedelta = timedelta(minutes=1)
 
 
 @dataclass(frozen=True, slots=True)
-class View:
+class ScheduleView:
     """State of a due schedule.
 
     Attributes:
@@ -55,7 +55,7 @@ class FiringPlan:
     cancel: bool = False
 
 
-def plan_firing(view: View, rules: Rules) -> FiringPlan:
+def plan_firing(view: ScheduleView, rules: ScheduleRules) -> FiringPlan:
     """Apply the catch-up window and overlap policy to a due schedule."""
     late = view.now - view.latest > rules.catch_up
     missed = view.due if late or view.latest > view.due else None

@@ -23,7 +23,7 @@ PRESSURE_DELAY = timedelta(seconds=10)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class View:
+class SleepView:
     """A waiting run and its worker.
 
     Attributes:
@@ -38,7 +38,7 @@ class View:
     drain_then: AtDeadline | None = None
 
 
-def is_due(view: View, after: timedelta) -> bool:
+def is_due(view: SleepView, after: timedelta) -> bool:
     """Return whether the run has waited long enough. With `after` at zero, no run sleeps."""
     if not after:
         return False

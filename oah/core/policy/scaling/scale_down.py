@@ -18,7 +18,7 @@ from oah.core.model.scaling.scale_down import PendingRemoval
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rules:
+class ScaleDownRules:
     """Scale-down timeouts.
 
     A worker that has not reported for `missing` is presumed lost. A selected worker that is still busy after `patience`
@@ -78,7 +78,7 @@ class _Rank(IntEnum):
     """Has the files of a sleeping run, which a drain cannot move."""
 
 
-def rank_for_removal(members: Sequence[Member], rules: Rules) -> list[str]:
+def rank_for_removal(members: Sequence[Member], rules: ScaleDownRules) -> list[str]:
     """Return worker names in removal order, omitting workers whose state is not yet known.
 
     Ties go to the fewest used slots, then the fewest warm agents, then the newest worker.
@@ -87,7 +87,7 @@ def rank_for_removal(members: Sequence[Member], rules: Rules) -> list[str]:
     return [member.name for _, member in sorted(known, key=lambda each: (each[0], *_tiebreak_key(each[1])))]
 
 
-def can_remove(member: Member, rules: Rules, *, owns: bool, has_run: bool) -> bool:
+def can_remove(member: Member, rules: ScaleDownRules, *, owns: bool, has_run: bool) -> bool:
     """Return whether a selected worker can be removed safely.
 
     `owns` means that the store lists sessions owned by it, and `has_run` that one has an active run. Warm agents do not
@@ -100,7 +100,7 @@ def can_remove(member: Member, rules: Rules, *, owns: bool, has_run: bool) -> bo
     return member.is_unschedulable and member.idle and not has_run and not member.tied
 
 
-def list_spent(members: Sequence[Member], rules: Rules) -> list[str]:
+def list_spent(members: Sequence[Member], rules: ScaleDownRules) -> list[str]:
     """Return the single-use workers to replace. One that a scale-down has selected is left to it for a while."""
     spent = (member for member in members if member.use is WorkerUse.SPENT)
     return [member.name for member in spent if member.removal is None or member.chosen >= rules.patience]
@@ -115,7 +115,7 @@ def count_kept(members: Sequence[Member], order: Sequence[str]) -> int:
     return len(members) - len(list(takewhile(lambda name: name not in tied, order))) if tied else 0
 
 
-def _rank(member: Member, rules: Rules) -> _Rank | None:
+def _rank(member: Member, rules: ScaleDownRules) -> _Rank | None:
     if member.tied or member.use is WorkerUse.UNSAVED:
         return _Rank.TIED
     if member.removal is not None:
@@ -129,7 +129,7 @@ def _rank(member: Member, rules: Rules) -> _Rank | None:
     return _Rank.IDLE if member.idle else _Rank.BUSY
 
 
-def _rank_pending_removal(member: Member, removal: PendingRemoval, rules: Rules) -> _Rank:
+def _rank_pending_removal(member: Member, removal: PendingRemoval, rules: ScaleDownRules) -> _Rank:
     if removal.removing:
         return _Rank.REMOVING
     if member.report is not None and not member.idle and member.chosen >= rules.patience:

@@ -25,8 +25,13 @@ def prefer_begun_work(order: Order) -> Order:
 
 
 def adapt_scaling(
-    signals: sizing.Signals, rules: sizing.Rules, uses: Iterable[WorkerUse | None], *, spares: int, begun_ready: int
-) -> tuple[sizing.Signals, sizing.Rules]:
+    signals: sizing.Signals,
+    rules: sizing.SizingRules,
+    uses: Iterable[WorkerUse | None],
+    *,
+    spares: int,
+    begun_ready: int,
+) -> tuple[sizing.Signals, sizing.SizingRules]:
     """Return the inputs of the scaling policy for a single-use pool. `begun_ready` counts `BEGUN_CLASSES`.
 
     If waiting parents fill the pool, it may have one worker more than those that cannot finish by themselves.

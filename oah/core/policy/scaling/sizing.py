@@ -5,7 +5,7 @@ queued plus running work, so an empty queue does not shrink a busy pool. Idle sl
 as running work.
 
 When the signals are unreliable, run counts can still cause a scale-up, but wait times are ignored and the pool never
-shrinks. A size that proved too small is not retried at the same load for `Rules.memory`.
+shrinks. A size that proved too small is not retried at the same load for `SizingRules.memory`.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Signals:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Rules:
+class SizingRules:
     """Scaling parameters.
 
     `per_unit` is the target number of queued and running runs per unit. `target_wait` is the target p95 queue wait;
@@ -130,7 +130,7 @@ MAX_WAIT_GROWTH_RATIO = 0.5
 """Largest fractional increase caused by wait times. They lag behind changes, so larger steps would overshoot."""
 
 
-def decide(signals: Signals, rules: Rules, *, current: int, history: History, now: float) -> Decision:
+def decide(signals: Signals, rules: SizingRules, *, current: int, history: History, now: float) -> Decision:
     """Compute the desired size.
 
     `current` includes units that are starting and excludes those that are draining. `now` is in seconds, on the same
@@ -147,7 +147,7 @@ def decide(signals: Signals, rules: Rules, *, current: int, history: History, no
     return Decision(desired, suggested, reason, replace(after, started=True), pressures)
 
 
-def _clamp_size(units: int, rules: Rules) -> int:
+def _clamp_size(units: int, rules: SizingRules) -> int:
     return min(max(units, rules.minimum), rules.maximum)
 
 
@@ -155,7 +155,7 @@ def _size_from_counts(pressures: Mapping[str, int]) -> int:
     return max(units for name, units in pressures.items() if name not in ("ageing", "wait"))
 
 
-def _recently_scaled_down(history: History, rules: Rules, now: float) -> bool:
+def _recently_scaled_down(history: History, rules: SizingRules, now: float) -> bool:
     """Return whether the last change was a scale-down within `rules.memory`."""
     shrunk = history.last_change is not None and history.last_change != history.last_up
     return shrunk and not _has_elapsed(history.last_change, rules.memory, now)
@@ -175,7 +175,9 @@ def _clamp_timestamps(history: History, now: float) -> History:
     )
 
 
-def _compute_pressures(signals: Signals, rules: Rules, *, current: int, history: History, now: float) -> dict[str, int]:
+def _compute_pressures(
+    signals: Signals, rules: SizingRules, *, current: int, history: History, now: float
+) -> dict[str, int]:
     """Return the number of units required by each signal."""
     demand = signals.ready + signals.occupied
     units = {
@@ -197,7 +199,7 @@ def _compute_pressures(signals: Signals, rules: Rules, *, current: int, history:
     return units
 
 
-def _compute_wait_pressures(signals: Signals, rules: Rules, current: int) -> dict[str, int]:
+def _compute_wait_pressures(signals: Signals, rules: SizingRules, current: int) -> dict[str, int]:
     """Return the sizes required by wait times.
 
     The p95 covers several minutes and outlasts its cause, so it counts only while a run is waiting too long.
@@ -213,7 +215,7 @@ def _compute_wait_pressures(signals: Signals, rules: Rules, current: int) -> dic
     return units
 
 
-def _busy_ratio(signals: Signals, rules: Rules) -> float:
+def _busy_ratio(signals: Signals, rules: SizingRules) -> float:
     """Return the busy or blocked fraction of existing and starting slots, or 0 if there are none."""
     capacity = signals.slots + signals.blocked + signals.starting * rules.slots_per_unit
     busy = min(signals.running, signals.slots - signals.idle_slots) + signals.blocked
@@ -225,7 +227,7 @@ def _has_elapsed(since: float | None, duration: timedelta, now: float) -> bool:
 
 
 def _stabilize(
-    signals: Signals, rules: Rules, current: int, suggested: int, history: History, now: float
+    signals: Signals, rules: SizingRules, current: int, suggested: int, history: History, now: float
 ) -> tuple[int, Reason, History]:
     recent = (*history.recent_suggestions, suggested)[-max(1, rules.down_window) :] if signals.sure else ()
     updated = replace(history, above=history.above + 1 if suggested > current else 0, recent_suggestions=recent)
@@ -247,7 +249,7 @@ def _scale_up_reason(history: History) -> Reason:
     return Reason.SCALE_UP if history.started else Reason.STARTUP
 
 
-def _find_scale_up_hold(rules: Rules, current: int, seen: History, now: float) -> Reason | None:
+def _find_scale_up_hold(rules: SizingRules, current: int, seen: History, now: float) -> Reason | None:
     if not seen.started:
         return None
     if seen.above < rules.up_window and current > 0:  # scaling from zero needs only one sample
@@ -255,7 +257,9 @@ def _find_scale_up_hold(rules: Rules, current: int, seen: History, now: float) -
     return None if _has_elapsed(seen.last_up, rules.up_cooldown, now) else Reason.COOLDOWN_HOLD
 
 
-def _find_scale_down_hold(signals: Signals, rules: Rules, current: int, seen: History, now: float) -> Reason | None:
+def _find_scale_down_hold(
+    signals: Signals, rules: SizingRules, current: int, seen: History, now: float
+) -> Reason | None:
     if not signals.sure:
         return Reason.BLIND_HOLD
     if len(seen.recent_suggestions) < rules.down_window or max(seen.recent_suggestions) >= current:

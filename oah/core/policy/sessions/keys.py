@@ -12,7 +12,7 @@ from oah.core.model.fields import SETTINGS
 from oah.core.model.runs.run import RunError
 from oah.core.model.sessions.session import Session
 from oah.core.options import Permissions
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.isolation import hosts
 from oah.core.policy.sessions.settings import find_level
 from oah.core.specs.session import SessionSpec
@@ -42,7 +42,7 @@ def require_same_fixed_fields(spec: SessionSpec, session: Session) -> None:
         )
 
 
-def explain_excess_rights(spec: SessionSpec, session: Session, rules: Rules) -> str | None:
+def explain_excess_rights(spec: SessionSpec, session: Session, rules: AdmissionRules) -> str | None:
     """Return the warning for a run whose session allows more than its request has asked for."""
     names = [name for name, exceeds in EXCESS_RIGHTS.items() if exceeds(spec, session, rules)]
     if not names:
@@ -53,11 +53,11 @@ def explain_excess_rights(spec: SessionSpec, session: Session, rules: Rules) -> 
     )
 
 
-def _has_higher_level(spec: SessionSpec, session: Session, rules: Rules) -> bool:
+def _has_higher_level(spec: SessionSpec, session: Session, rules: AdmissionRules) -> bool:
     return spec.permissions is not None and _LEVELS.index(find_level(session, rules)) > _LEVELS.index(spec.permissions)
 
 
-def _reaches_more_hosts(spec: SessionSpec, session: Session, _: Rules) -> bool:
+def _reaches_more_hosts(spec: SessionSpec, session: Session, _: AdmissionRules) -> bool:
     own = session.options.get("allowed_hosts")
     if spec.allowed_hosts is None:
         return False
@@ -66,18 +66,18 @@ def _reaches_more_hosts(spec: SessionSpec, session: Session, _: Rules) -> bool:
 
 
 def _has_higher_limit(
-    name: Literal["max_memory_bytes", "max_processes"], spec: SessionSpec, session: Session, _: Rules
+    name: Literal["max_memory_bytes", "max_processes"], spec: SessionSpec, session: Session, _: AdmissionRules
 ) -> bool:
     requested = spec.options.get(name)
     return requested is not None and session.options.get(name, math.inf) > requested
 
 
-def _has_more_servers(spec: SessionSpec, session: Session, _: Rules) -> bool:
+def _has_more_servers(spec: SessionSpec, session: Session, _: AdmissionRules) -> bool:
     own = session.options.get("mcp_servers", {})
     return "mcp_servers" in spec.model_fields_set and not own.keys() <= spec.mcp_servers.keys()
 
 
-def _has_other_secret(spec: SessionSpec, session: Session, _: Rules) -> bool:
+def _has_other_secret(spec: SessionSpec, session: Session, _: AdmissionRules) -> bool:
     """Return whether the session has a secret in a variable for which the request asks for another value.
 
     Variables that the request omits do not count, because they may come from the workspace's defaults.
@@ -86,16 +86,16 @@ def _has_other_secret(spec: SessionSpec, session: Session, _: Rules) -> bool:
     return any(not isinstance(own, str) and own != requested.get(name, own) for name, own in session.env.items())
 
 
-def _loads_checkout(spec: SessionSpec, session: Session, _: Rules) -> bool:
+def _loads_checkout(spec: SessionSpec, session: Session, _: AdmissionRules) -> bool:
     own = session.options.get("project_config", "checkout")
     return spec.project_config not in (None, "checkout") and own not in (spec.project_config, "none")
 
 
-def _accepts_more_senders(spec: SessionSpec, session: Session, _: Rules) -> bool:
+def _accepts_more_senders(spec: SessionSpec, session: Session, _: AdmissionRules) -> bool:
     return spec.messages_from == "related" and session.options.get("messages_from") != "related"
 
 
-EXCESS_RIGHTS: Mapping[str, Callable[[SessionSpec, Session, Rules], bool]] = {
+EXCESS_RIGHTS: Mapping[str, Callable[[SessionSpec, Session, AdmissionRules], bool]] = {
     "permissions": _has_higher_level,
     "allowed_hosts": _reaches_more_hosts,
     "env": _has_other_secret,

@@ -9,7 +9,7 @@ from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
 from oah.core.model.sessions.user_configuration import OwnPermissions
 from oah.core.options import OWN_PERMISSIONS, SessionOptions
-from oah.core.policy.runs.auto_answer import Action, Rules
+from oah.core.policy.runs.auto_answer import Action, AnswerRules
 from oah.errors import InvalidRequest
 
 STORED_LEVEL = "ask"
@@ -51,7 +51,7 @@ def is_users_run(own: OwnPermissions, session: Session, run: Run) -> bool:
     return run.actor == own.actor and is_chosen(session.options)
 
 
-def find_obstacle(session: Session, rules: Rules, *, runs_as_user: bool) -> str | None:
+def find_obstacle(session: Session, rules: AnswerRules, *, runs_as_user: bool) -> str | None:
     """Return why the user's own settings must not approve calls even in the user's own run, or None if they may."""
     if not runs_as_user:
         return "the agent has a clean environment"

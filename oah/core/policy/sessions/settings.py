@@ -9,7 +9,7 @@ from typing import Any, cast
 from oah.core.model.fields import SETTING_OPTIONS
 from oah.core.model.sessions.session import Session
 from oah.core.options import Permissions, SessionOptions
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.sessions import own_permissions
 
 
@@ -18,7 +18,7 @@ def read_settings(session: Session) -> dict[str, Any]:
     return {name: session.options.get(name) for name in SETTING_OPTIONS} | {"env": dict(session.env)}
 
 
-def find_level(session: Session, rules: Rules) -> Permissions:
+def find_level(session: Session, rules: AdmissionRules) -> Permissions:
     """Return a session's effective permission level. An agent without levels, such as a shell, never asks."""
     return session.options.get("permissions") or rules.default_permissions.get(session.lane.profile, "all")
 

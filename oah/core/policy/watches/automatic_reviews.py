@@ -15,14 +15,14 @@ from typing import Literal
 from oah.core.model.watches.review import ReviewTally
 from oah.core.model.watches.watch import AutomaticReview, Thread
 from oah.core.policy.watches import findings, texts
-from oah.core.policy.watches.view import Action, Record, Submit, View
+from oah.core.policy.watches.view import Action, Record, Submit, ThreadView
 
 REST = timedelta(minutes=1)
 """The time for which a commit must stay the latest, so that quick pushes give one review."""
 _LATE = timedelta(minutes=10)
 
 
-def has_new_commit(view: View) -> bool:
+def has_new_commit(view: ThreadView) -> bool:
     """Return whether the head commit has to be considered. `track` then needs to know if the author is a writer."""
     trigger, known, item = view.trigger, view.thread.automatic, view.item
     if trigger is None or view.thread.review is not None or not _is_reviewable(view):
@@ -32,12 +32,12 @@ def has_new_commit(view: View) -> bool:
     return item.updated_at >= trigger.since and (known is None or (known.state == "done" and _is_outdated(known, view)))
 
 
-def predates_trigger(view: View) -> bool:
+def predates_trigger(view: ThreadView) -> bool:
     """Return whether the pull request was opened before the trigger was set, and no earlier head of it is known."""
     return view.thread.automatic is None and view.trigger is not None and view.item.created_at < view.trigger.since
 
 
-def track(view: View) -> Action | None:
+def track(view: ThreadView) -> Action | None:
     """Keep the due review on the latest commit, and drop it once the pull request needs none."""
     thread, item = view.thread, view.item
     known = thread.automatic
@@ -59,7 +59,7 @@ def track(view: View) -> Action | None:
     return Record(replace(thread, active=True, automatic=AutomaticReview(item.head, "due", seen_at, item.base)))
 
 
-def can_start(view: View) -> bool:
+def can_start(view: ThreadView) -> bool:
     """Return whether the due review can start now."""
     thread = view.thread
     due = thread.automatic
@@ -70,7 +70,7 @@ def can_start(view: View) -> bool:
     return view.has_review_quota and not (is_busy or is_posting or _has_request(view))
 
 
-def start(view: View) -> Action | None:
+def start(view: ThreadView) -> Action | None:
     """Start the due review. A commit with the same changes as the last reviewed one, as after a rebase, needs none."""
     if not can_start(view):
         return None
@@ -81,7 +81,7 @@ def start(view: View) -> Action | None:
     return Submit(thread=thread, causes=(f"commit:{head}",), is_review=True)
 
 
-def withdraw(view: View) -> Action | None:
+def withdraw(view: ThreadView) -> Action | None:
     """Give up a running review for a writer's request, a closed pull request, or a push that gets its own review."""
     thread = view.thread
     running = thread.automatic
@@ -93,7 +93,7 @@ def withdraw(view: View) -> Action | None:
     return Record(replace(thread, automatic=replace(running, state="withdrawn")))
 
 
-def retry(view: View) -> Action | None:
+def retry(view: ThreadView) -> Action | None:
     """Make a failed or stopped review due again, if `/oah retry` has nothing else to repeat."""
     thread, requests = view.thread, view.requests
     if view.trigger is None or {each.command for each in requests} != {"retry"} or not _is_reviewable(view):
@@ -129,26 +129,26 @@ def describe_backlog(threads: Iterable[Thread], now: datetime) -> list[str]:
     return [f"{count} automatic review(s) are waiting for the forge's quota, or for other runs on their pull requests"]
 
 
-def _is_reviewable(view: View) -> bool:
+def _is_reviewable(view: ThreadView) -> bool:
     item = view.item
     is_skipped = item.ref.is_issue or item.is_draft or item.from_fork or item.author.is_bot
     return item.state == "open" and bool(item.head) and not is_skipped
 
 
-def _is_reviewed(view: View) -> bool:
+def _is_reviewed(view: ThreadView) -> bool:
     past = view.thread.past_reviews
     return past is not None and (past.commit, past.base) == (view.item.head, view.item.base)
 
 
-def _is_outdated(review: AutomaticReview, view: View) -> bool:
+def _is_outdated(review: AutomaticReview, view: ThreadView) -> bool:
     return (review.commit, review.base) != (view.item.head, view.item.base)
 
 
-def _has_request(view: View) -> bool:
+def _has_request(view: ThreadView) -> bool:
     """Return whether a writer waits for a run. Feedback without `/oah` starts none while the thread is stalled."""
     commands = {each.command for each in view.requests}
     return bool(commands & {"prompt", "retry", "review"}) or (None in commands and not view.thread.stalled)
 
 
-def _mark(view: View, state: Literal["due", "running", "done"]) -> Thread:
+def _mark(view: ThreadView, state: Literal["due", "running", "done"]) -> Thread:
     return replace(view.thread, automatic=AutomaticReview(view.item.head, state, view.now, view.item.base))

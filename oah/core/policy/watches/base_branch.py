@@ -12,7 +12,7 @@ from dataclasses import replace
 from oah.core.model.watches.watch import REBASED, Note
 from oah.core.policy.watches import texts
 from oah.core.policy.watches.requests import Request
-from oah.core.policy.watches.view import Action, Record, View, digest, respond
+from oah.core.policy.watches.view import Action, Record, ThreadView, digest, respond
 
 
 def find_requested(requests: Sequence[Request]) -> str | None:
@@ -20,12 +20,12 @@ def find_requested(requests: Sequence[Request]) -> str | None:
     return next(filter(None, (each.base for each in reversed(requests))), None)
 
 
-def choose(view: View, requests: Sequence[Request]) -> str | None:
+def choose(view: ThreadView, requests: Sequence[Request]) -> str | None:
     """Return the base for an issue's session, or None for the repository's own."""
     return find_requested(requests) or view.thread.base or view.item.base or None
 
 
-def change(view: View) -> Action | None:
+def change(view: ThreadView) -> Action | None:
     """End an idle session whose issue now has another base, or refuse a base that a pull request overrides."""
     thread, session = view.thread, view.session
     if thread.run_id is not None or (thread.is_live and session.busy) or not (requests := view.requests):

@@ -10,10 +10,10 @@ from oah.core.model.changes.change import UNAPPROVED
 from oah.core.model.runs.run import RunClass
 from oah.core.policy.changes.requests import tighten
 from oah.core.policy.watches.requests import Request, has_explicit
-from oah.core.policy.watches.view import Record, Submit, View
+from oah.core.policy.watches.view import Record, Submit, ThreadView
 
 
-def is_halted(view: View, requests: Sequence[Request]) -> bool:
+def is_halted(view: ThreadView, requests: Sequence[Request]) -> bool:
     """Return whether the change allows no run now. A writer's command works unless it would publish a preview."""
     rules = view.session.change
     if rules is None:
@@ -23,14 +23,14 @@ def is_halted(view: View, requests: Sequence[Request]) -> bool:
     return rules.is_halted or rules.preview is not None
 
 
-def report_wait(view: View) -> Record | None:
+def report_wait(view: ThreadView) -> Record | None:
     """Give a pull request its status comment once a writer's request waits for a preview."""
     rules = view.session.change
     is_waiting = rules is not None and rules.preview is not None and view.thread.is_live and bool(view.requests)
     return Record(replace(view.thread, reports=True)) if is_waiting and not view.thread.reports else None
 
 
-def postpone_refused(view: View) -> Record | None:
+def postpone_refused(view: ThreadView) -> Record | None:
     """Make the causes of a run due again if a preview was queued just before it, so that the worker refused it."""
     thread, result = view.thread, view.session.run
     if result is None or thread.unfinished is None or not result.error.startswith(UNAPPROVED):
@@ -41,7 +41,7 @@ def postpone_refused(view: View) -> Record | None:
     return Record(replace(thread, run_id=None, unfinished=None, handled=handled))
 
 
-def apply_rules(view: View, action: Submit) -> Submit:
+def apply_rules(view: ThreadView, action: Submit) -> Submit:
     """Give a run the change's rules. A script would execute the prompt, so the watch's agent takes over."""
     rules = view.session.change
     if rules is None or not rules.is_script:

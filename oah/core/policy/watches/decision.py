@@ -63,7 +63,7 @@ from oah.core.policy.watches.view import (
     Record,
     RequestReview,
     Submit,
-    View,
+    ThreadView,
     digest,
     respond,
 )
@@ -81,9 +81,9 @@ REFUSAL_PATIENCE = timedelta(days=1)
 """The time for which refused comments are kept, so that an operator can correct the token's rights."""
 
 
-def decide(view: View) -> Action | None:
+def decide(view: ThreadView) -> Action | None:
     """Return the next action, or None if the forge, the session and the thread agree."""
-    steps: tuple[Callable[[View], Action | None], ...] = (
+    steps: tuple[Callable[[ThreadView], Action | None], ...] = (
         steering.execute_order,
         change_repairs.postpone_refused,
         _collect_result,
@@ -122,7 +122,7 @@ def decide(view: View) -> Action | None:
     return None
 
 
-def decide_stop(view: View) -> Action | None:
+def decide_stop(view: ThreadView) -> Action | None:
     """Carry out and confirm `/oah stop` from an incomplete view, which has only the writers that are known."""
     confirmations = {each.key for each in view.thread.outbox if each.key.startswith("stopped-")}
     others = frozenset(each.key for each in view.thread.outbox) - confirmations
@@ -138,7 +138,7 @@ def refuse(thread: Thread, action: Submit, reason: str) -> Record:
     return respond(thread, action.causes, texts.write_refusal(reason))
 
 
-def note_refusal(view: View, key: str) -> Thread:
+def note_refusal(view: ThreadView, key: str) -> Thread:
     """Record that the forge has refused a comment. Give up on it if the item is locked, or after `REFUSAL_PATIENCE`."""
     thread = replace(view.thread, refused_since=view.thread.refused_since or view.now)
     if not gives_up(view):
@@ -148,7 +148,7 @@ def note_refusal(view: View, key: str) -> Thread:
     return replace(thread, outbox=tuple(each for each in thread.outbox if each.key != key), dropped_comments=True)
 
 
-def gives_up(view: View) -> bool:
+def gives_up(view: ThreadView) -> bool:
     """Return whether a comment that the forge refuses now is not tried again."""
     return view.item.is_locked or view.now - (view.thread.refused_since or view.now) >= REFUSAL_PATIENCE
 
@@ -173,7 +173,7 @@ def follows_checks(thread: Thread, item: Item) -> bool:
     return thread.own and thread.is_live and item.state == "open"
 
 
-def list_failures(view: View) -> list[Check]:
+def list_failures(view: ThreadView) -> list[Check]:
     """Return the failed checks of the head commit that are not handled yet and do not also fail on the base branch.
 
     Other events start the base's checks, so a job counts as failing there only if it has passed for none of them.
@@ -190,7 +190,7 @@ def list_failures(view: View) -> list[Check]:
     ]
 
 
-def _collect_result(view: View) -> Action | None:
+def _collect_result(view: ThreadView) -> Action | None:
     thread = view.thread
     result = view.working.run
     if thread.run_id is None or (result is not None and not result.status.terminal):
@@ -215,7 +215,7 @@ def _conclude(thread: Thread, result: RunResult | None) -> Unfinished | None:
     return replace(unfinished, state="failed" if result.reached_agent or thread.review else "undelivered")
 
 
-def _link(view: View) -> Action | None:
+def _link(view: ThreadView) -> Action | None:
     """Record an issue's pull request, or a pull request's issue, so that a later session can continue both.
 
     A pull request with an issue is OAH's own, even if its first session was closed before the leader saw it.
@@ -227,7 +227,7 @@ def _link(view: View) -> Action | None:
     return Record(replace(thread, linked=number, own=thread.own or (thread.created and not thread.ref.is_issue)))
 
 
-def _end(view: View) -> Action | None:
+def _end(view: ThreadView) -> Action | None:
     thread, item = view.thread, view.item
     if not thread.is_live:
         return None
@@ -244,13 +244,13 @@ def _end(view: View) -> Action | None:
     return Record(replace(thread, ended=reason, conflict=None))
 
 
-def _close_session(view: View) -> Action | None:
+def _close_session(view: ThreadView) -> Action | None:
     thread = view.thread
     is_due = thread.active and thread.ended and thread.created and view.session.is_open
     return CloseSession(thread.session_id) if is_due and thread.session_id else None
 
 
-def _track_reopening(view: View) -> Action | None:
+def _track_reopening(view: ThreadView) -> Action | None:
     """Update the status of one of OAH's pull requests whose state changes after its session has ended."""
     thread = view.thread
     if not (thread.own and thread.created and thread.ended in (CLOSED, REOPENED)):
@@ -259,7 +259,7 @@ def _track_reopening(view: View) -> Action | None:
     return None if reason == thread.ended else Record(replace(thread, active=True, ended=reason))
 
 
-def _adopt(view: View) -> Action | None:
+def _adopt(view: ThreadView) -> Action | None:
     """Start following a pull request that an open session works on.
 
     A pull request that is already closed or merged is adopted only once, so that its session gets closed.
@@ -286,7 +286,7 @@ def _adopt(view: View) -> Action | None:
     )
 
 
-def _dismiss(view: View) -> Action | None:
+def _dismiss(view: ThreadView) -> Action | None:
     """Mark the candidate events that were not accepted as handled, and tell a writer why.
 
     Otherwise they would become requests once their author gains write access or the item is reopened.
@@ -305,7 +305,7 @@ def _dismiss(view: View) -> Action | None:
     return Record(replace(thread, handled=thread.handled + keys)) if keys else None
 
 
-def _track_conflict(view: View) -> Action | None:
+def _track_conflict(view: ThreadView) -> Action | None:
     thread, item = view.thread, view.item
     if not (follows_checks(thread, item) and item.conflicts):
         return Record(replace(thread, conflict=None)) if thread.conflict else None
@@ -313,7 +313,7 @@ def _track_conflict(view: View) -> Action | None:
     return None if is_known else Record(replace(thread, conflict=(item.head, view.now)))
 
 
-def _start_run(view: View) -> Action | None:
+def _start_run(view: ThreadView) -> Action | None:
     """Gather all unhandled causes into one run, once the session has nothing else to do."""
     thread, item = view.thread, view.item
     if thread.run_id is not None or (thread.is_live and view.session.busy) or reviews.is_posting(view):
@@ -354,7 +354,7 @@ def _pause_reviews(thread: Thread, causes: tuple[str, ...]) -> Action | None:
     return Record(replace(thread, stalled=True, review_turns=MAX_REVIEW_TURNS + 1, outbox=(*thread.outbox, note)))
 
 
-def _start_session(view: View, requests: Sequence[Request]) -> Action:
+def _start_session(view: ThreadView, requests: Sequence[Request]) -> Action:
     item, causes = view.item, tuple(each.key for each in requests)
     if view.thread.session_id is None and not item.has_label and all(each.command == "retry" for each in requests):
         return respond(view.thread, causes, texts.NOTHING_TO_RETRY)
@@ -377,7 +377,7 @@ def _start_session(view: View, requests: Sequence[Request]) -> Action:
     return Submit(thread=thread, causes=causes, requests=requests, base=base_branch.choose(view, requests))
 
 
-def _send_outbox(view: View) -> Action | None:
+def _send_outbox(view: ThreadView) -> Action | None:
     thread = view.thread
     note = next((each for each in thread.outbox if each.key not in view.refused), None)
     if note is None:
@@ -387,7 +387,7 @@ def _send_outbox(view: View) -> Action | None:
     return _post(view, Post(note.key, watch_requests.mark(note.key, note.text), note.review, note.discussion))
 
 
-def _show_status(view: View) -> Action | None:
+def _show_status(view: ThreadView) -> Action | None:
     if not (view.thread.active and view.thread.reports) or STATUS_KEY in view.refused:
         return None
     state = texts.digest_status(view)
@@ -400,7 +400,7 @@ def _show_status(view: View) -> Action | None:
     return None if watch_requests.read_digest(shown) == state else Edit(shown.id, text)
 
 
-def _request_review(view: View) -> Action | None:
+def _request_review(view: ThreadView) -> Action | None:
     """Ask the requester to review a new pull request. A forge does not let its author do that."""
     login = view.thread.reviewer
     if login is None:
@@ -409,13 +409,13 @@ def _request_review(view: View) -> Action | None:
     return RequestReview(login, thread) if thread.is_live and login != view.item.author.login else Record(thread)
 
 
-def _forget_refusals(view: View) -> Action | None:
+def _forget_refusals(view: ThreadView) -> Action | None:
     thread = view.thread
     is_over = thread.refused_since is not None and not view.refused and thread.posting_until is None
     return Record(replace(thread, refused_since=None)) if is_over else None
 
 
-def _retire(view: View) -> Action | None:
+def _retire(view: ThreadView) -> Action | None:
     thread = view.thread
     if thread.posting_until is not None:
         return Record(replace(thread, posting_until=None)) if thread.posting_until <= view.now else None
@@ -427,7 +427,7 @@ def _retire(view: View) -> Action | None:
     return Record(replace(thread, active=False)) if thread.active and is_done else None
 
 
-def _post(view: View, post: Post) -> Action | None:
+def _post(view: ThreadView, post: Post) -> Action | None:
     claimed = view.thread.posting_until
     if claimed is not None and view.now < claimed:
         return None
@@ -470,11 +470,11 @@ def _handle(thread: Thread, causes: tuple[str, ...], requests: Sequence[Request]
     )
 
 
-def _is_current(view: View) -> bool:
+def _is_current(view: ThreadView) -> bool:
     return follows_checks(view.thread, view.item) and view.item.head not in view.session.superseded
 
 
-def _has_conflict(view: View) -> bool:
+def _has_conflict(view: ThreadView) -> bool:
     seen = view.thread.conflict
     is_confirmed = seen is not None and view.now - seen[1] >= CONFLICT_DELAY
     return is_confirmed and _is_current(view) and _conflict_key(view.item) not in view.thread.handled

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 from oah.core.model.watches.watch import Unfinished
 from oah.core.policy.watches import texts
-from oah.core.policy.watches.view import Action, Submit, View, respond
+from oah.core.policy.watches.view import Action, Submit, ThreadView, respond
 
 _FULL_ID_LENGTH = 40
 
 
-def release(view: View) -> Action | None:
+def release(view: ThreadView) -> Action | None:
     """Start the run that pushes the held commit, if a writer has named exactly that commit.
 
     Without held work, a comment with a full ID is declined, and one with a short ID is an ordinary prompt.

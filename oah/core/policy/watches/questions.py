@@ -16,7 +16,7 @@ from oah.core.parsing.forge_text import defuse, fence, printable
 from oah.core.parsing.patch import compare_texts
 from oah.core.parsing.text import reveal_controls
 from oah.core.policy.watches import requests
-from oah.core.policy.watches.view import Action, Record, View, respond
+from oah.core.policy.watches.view import Action, Record, ThreadView, respond
 
 _MAX_CHARACTERS = 9_000
 _PREFIX = "question-"
@@ -28,7 +28,7 @@ class _Refused(Exception):
     """A comment is not a valid answer. The message completes a sentence that says why."""
 
 
-def ask(view: View) -> Action | None:
+def ask(view: ThreadView) -> Action | None:
     """Queue a new comment with the question of the thread's run. An edit of the status would notify nobody."""
     thread = view.thread
     asked = view.working.question
@@ -38,7 +38,7 @@ def ask(view: View) -> Action | None:
     return Record(replace(thread, handled=(*thread.handled, note.key), outbox=(*thread.outbox, note)))
 
 
-def answer(view: View) -> Action | None:
+def answer(view: ThreadView) -> Action | None:
     """Order an answer, or say why it does not count. If no question is open or was just asked, it stays a prompt."""
     thread = view.thread
     for comment in (each.comment for each in view.requests if each.comment and each.is_answer):
@@ -69,7 +69,7 @@ def _find_question_before(item: Item, comment: Comment) -> Comment | None:
     return None
 
 
-def _read_order(view: View, comment: Comment, posted: Comment | None) -> Order:
+def _read_order(view: ThreadView, comment: Comment, posted: Comment | None) -> Order:
     asked = view.working.question
     if asked is None:
         raise _Refused("the question is no longer open.")

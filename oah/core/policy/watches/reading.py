@@ -16,7 +16,7 @@ from oah.core.model.watches.watch import Seen, SessionFacts, SessionMark, Thread
 from oah.core.policy.watches.automatic_reviews import REST
 from oah.core.policy.watches.decision import CONFLICT_DELAY, follows_checks
 from oah.core.policy.watches.texts import drop_numbers
-from oah.core.policy.watches.view import View, digest
+from oah.core.policy.watches.view import ThreadView, digest
 
 WORKING_DELAY = timedelta(minutes=5)
 """The item of a working session is read this often, because no list reports its deletion."""
@@ -48,7 +48,7 @@ def differs(thread: Thread, summary: PullSummary | None) -> bool:
     return summary.conflicts is not None and summary.conflicts != (thread.conflict is not None)
 
 
-def find_next_delay(view: View) -> timedelta | None:
+def find_next_delay(view: ThreadView) -> timedelta | None:
     """Return the time after which an item is read again without any sign of a change, or None for never.
 
     Checks and conflicts change without updating the item. While they are likely to, a survey would be too late.
@@ -66,7 +66,7 @@ def find_next_delay(view: View) -> timedelta | None:
     return timedelta(0) if awaits_checks or awaits_conflict or quiet_for < _RECENT else None
 
 
-def record_read(view: View, local_state: str | None, summary: PullSummary | None) -> Seen:
+def record_read(view: ThreadView, local_state: str | None, summary: PullSummary | None) -> Seen:
     """Describe a finished read. Both arguments date from before it, so a change during the read causes another."""
     covered = _digest_summary(summary) if summary and find_next_delay(view) is None else None
     return Seen(local_state, view.item.head, view.item.base, covered)

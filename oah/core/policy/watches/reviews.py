@@ -16,10 +16,10 @@ from oah.core.model.watches.watch import Note, PastReviews, Review, RunResult, T
 from oah.core.policy.watches import automatic_reviews, findings, texts
 from oah.core.policy.watches.finding_tags import ReviewReply, read_review
 from oah.core.policy.watches.requests import is_bare_command
-from oah.core.policy.watches.view import Action, CloseSession, Record, Resolve, Submit, View
+from oah.core.policy.watches.view import Action, CloseSession, Record, Resolve, Submit, ThreadView
 
 
-def start(view: View) -> Action | None:
+def start(view: ThreadView) -> Action | None:
     """Start a review, once the requests before it are done."""
     thread = view.thread
     requests = view.requests
@@ -44,7 +44,7 @@ def start(view: View) -> Action | None:
     return Submit(thread=thread, causes=causes, requests=asked, is_review=True)
 
 
-def finish(view: View) -> Action | None:
+def finish(view: ThreadView) -> Action | None:
     """Close a review's session once its result is collected, it is withdrawn, or its pull request has ended."""
     thread = view.thread
     is_withdrawn = thread.automatic is not None and thread.automatic.state == "withdrawn"
@@ -55,12 +55,12 @@ def finish(view: View) -> Action | None:
     return Record(automatic_reviews.conclude(replace(thread, review=None))) if thread.run_id is None else None
 
 
-def is_posting(view: View) -> bool:
+def is_posting(view: ThreadView) -> bool:
     """Return whether a review is not yet on the forge, from which the next run's prompt takes it."""
     return any(each.key.startswith("review-") and each.key not in view.refused for each in view.thread.outbox)
 
 
-def needs_diff(view: View) -> bool:
+def needs_diff(view: ThreadView) -> bool:
     """Return whether the next decision depends on the diff of the head commit."""
     thread, result = view.thread, view.reviewer.run
     if thread.review is None:
@@ -69,7 +69,7 @@ def needs_diff(view: View) -> bool:
     return is_complete and thread.review.commit == view.item.head
 
 
-def collect(view: View, review: Review, result: RunResult) -> Record:
+def collect(view: ThreadView, review: Review, result: RunResult) -> Record:
     """Put a finished review into the outbox, or only into the status if nobody has asked and it has nothing new."""
     thread = view.thread
     reply = read_review(result.reply, result.earlier)
@@ -105,7 +105,7 @@ def collect(view: View, review: Review, result: RunResult) -> Record:
     return Record(replace(thread, verdict=verdict), tally)
 
 
-def resolve_fixed(view: View) -> Action | None:
+def resolve_fixed(view: ThreadView) -> Action | None:
     """Resolve the thread of the next fixed finding, unless a person has deleted or resolved it."""
     thread, past = view.thread, view.thread.past_reviews
     if not thread.resolving or is_posting(view):
@@ -118,7 +118,7 @@ def resolve_fixed(view: View) -> Action | None:
     return Resolve(comment, findings.mark_as_fixed(comment.text, commit), thread)
 
 
-def _covers_whole_change(view: View) -> bool:
+def _covers_whole_change(view: ThreadView) -> bool:
     """Return whether the reviewer had no instruction that may have narrowed its task, such as `only the docs`."""
     thread = view.thread
     if thread.has_automatic_run or thread.unfinished is None:
@@ -135,7 +135,7 @@ def _list_notes(thread: Thread, draft: ReviewDraft) -> list[Note]:
 
 
 def _write_draft(
-    view: View, review: Review, result: RunResult, reply: ReviewReply, fixed: list[Comment], past: PastReviews
+    view: ThreadView, review: Review, result: RunResult, reply: ReviewReply, fixed: list[Comment], past: PastReviews
 ) -> ReviewDraft:
     result = replace(result, reply=reply.summary or ("No findings." if reply.is_clean else ""), earlier=reply.earlier)
     answer = texts.write_answer(result, may_be_empty=bool(reply.findings or fixed))

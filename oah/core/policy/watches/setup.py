@@ -10,7 +10,7 @@ from typing import cast
 
 from oah.core.model.sessions.session import Session
 from oah.core.options import AUTOMATIC_REVIEW, McpServer, SessionOptions
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.core.policy.sessions.user_environment import is_credential
 from oah.errors import InvalidRequest
@@ -18,12 +18,12 @@ from oah.errors import InvalidRequest
 _HOW_TO_BIND = "store it with `oah secret set NAME --origin URL` and name it in the session defaults"
 
 
-def list_script_agents(rules: Rules) -> set[str]:
+def list_script_agents(rules: AdmissionRules) -> set[str]:
     """Return the known profiles that have no model, and so may execute their input."""
     return rules.agent_options.keys() - rules.providers.keys()
 
 
-def require_model(agent: str, rules: Rules) -> None:
+def require_model(agent: str, rules: AdmissionRules) -> None:
     """Raise `InvalidRequest` (`cannot_watch`) if the agent, such as a shell, may execute text from the forge."""
     if agent in list_script_agents(rules):
         raise InvalidRequest(
@@ -33,7 +33,9 @@ def require_model(agent: str, rules: Rules) -> None:
         )
 
 
-def list_risks(session: Session, rules: Rules, *, bound_secrets: Collection[str], limits_hosts: bool) -> list[str]:
+def list_risks(
+    session: Session, rules: AdmissionRules, *, bound_secrets: Collection[str], limits_hosts: bool
+) -> list[str]:
     """Return the warnings about a session that will read text from the forge while nobody is present.
 
     `bound_secrets` names the secrets that have an origin. `limits_hosts` says whether the workspace has a host list.
@@ -56,7 +58,7 @@ def list_risks(session: Session, rules: Rules, *, bound_secrets: Collection[str]
     return risks
 
 
-def restrict_to_review(session: Session, rules: Rules, *, bound_secrets: Collection[str]) -> Session:
+def restrict_to_review(session: Session, rules: AdmissionRules, *, bound_secrets: Collection[str]) -> Session:
     """Return the session of an automatic review, which has no value that the pull request's code must not read.
 
     Raises `InvalidRequest` (`cannot_watch`) if the agent needs such a value, or would load the checkout's settings.
@@ -100,7 +102,7 @@ def _has_credential(server: McpServer) -> bool:
     return bool(server.get("env") or server.get("headers")) or any(is_credential("", each) for each in texts)
 
 
-def _has_bound_key(session: Session, rules: Rules, bound_secrets: Collection[str]) -> bool:
+def _has_bound_key(session: Session, rules: AdmissionRules, bound_secrets: Collection[str]) -> bool:
     provider = rules.providers.get(session.lane.profile)
     names = (*provider.keys, *resolve_provider(provider, session.env).credential_names) if provider else ()
     keys = [session.env[name] for name in names if name in session.env]

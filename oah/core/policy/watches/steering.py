@@ -13,16 +13,16 @@ from datetime import datetime, timedelta
 from oah.core.model.watches.watch import Order, Thread, Unfinished
 from oah.core.policy.watches import texts
 from oah.core.policy.watches.requests import Request
-from oah.core.policy.watches.view import Action, Execute, Record, View, respond
+from oah.core.policy.watches.view import Action, Execute, Record, ThreadView, respond
 
 
-def execute_order(view: View) -> Action | None:
+def execute_order(view: ThreadView) -> Action | None:
     """Carry out the oldest order."""
     orders = view.thread.orders
     return Execute(orders[0], replace(view.thread, orders=orders[1:])) if orders else None
 
 
-def stop(view: View) -> Action | None:
+def stop(view: ThreadView) -> Action | None:
     """Cancel the runs, and the requests from before the last `/oah stop`."""
     requests = view.requests
     stops = [each for each in requests if each.command == "stop"]
@@ -42,7 +42,7 @@ def stop(view: View) -> Action | None:
     return respond(thread, tuple(each.key for each in stops), text, "stopped")
 
 
-def follow_stop(view: View) -> Action | None:
+def follow_stop(view: ThreadView) -> Action | None:
     """Apply a stop on an issue to its pull request too, and the other way round."""
     known = view.thread.stopped_at
     stopped_at = view.sibling.stopped_at if view.sibling else None
@@ -52,7 +52,7 @@ def follow_stop(view: View) -> Action | None:
     return Record(_cancel_requests(view.thread, waiting, stopped_at))
 
 
-def repeat(view: View) -> Action | None:
+def repeat(view: ThreadView) -> Action | None:
     """Make the causes of an unfinished run due again.
 
     `/oah retry` asks for that. So does any request for work after a run that failed before its agent started.

@@ -14,7 +14,7 @@ from oah.core.model.watches.watch import MERGED, REOPENED, RunResult, SessionFac
 from oah.core.parsing.forge_text import defuse, fence, one_line, printable, span
 from oah.core.policy.repositories.sensitive_files import HELD, WARNING
 from oah.core.policy.watches import answers
-from oah.core.policy.watches.view import View, digest
+from oah.core.policy.watches.view import ThreadView, digest
 
 _MAX_WARNINGS = 10
 _MAX_QUOTED_CHARACTERS = 2_000
@@ -178,7 +178,7 @@ def write_paused(turns: int) -> str:
     )
 
 
-def write_status(view: View) -> str:
+def write_status(view: ThreadView) -> str:
     """Write the status comment. It holds no current time, which would change at every poll."""
     thread = view.thread
     session = view.session
@@ -203,7 +203,7 @@ def write_status(view: View) -> str:
     return "\n\n".join(filter(None, parts))
 
 
-def digest_status(view: View) -> str:
+def digest_status(view: ThreadView) -> str:
     """Return a value that changes when the status comment needs an edit.
 
     The cost of a busy session and the numbers in the reason for a wait are left out. They change all the time, and each
@@ -251,7 +251,7 @@ def _describe_error(error: str) -> str:
     return f"The run did not complete:\n\n{_show(error)}"
 
 
-def _name_state(view: View) -> str:
+def _name_state(view: ThreadView) -> str:
     thread = view.thread
     session = view.working
     if thread.ended is not None and thread.review is None:
@@ -274,11 +274,11 @@ def _is_held(session: SessionFacts) -> bool:
     return (session.failure or "").startswith(HELD)
 
 
-def _awaits_review(view: View) -> bool:
+def _awaits_review(view: ThreadView) -> bool:
     return view.session.pull_request_url is not None if view.item.ref.is_issue else view.thread.own
 
 
-def _describe_next_step(view: View) -> str:
+def _describe_next_step(view: ThreadView) -> str:
     """Say what OAH does next, or what a person can do. A question has its own instructions."""
     session = view.working
     if session.question:
@@ -306,16 +306,16 @@ def _describe_hold(session: SessionFacts) -> str:
     return ""
 
 
-def _describe_base(view: View) -> str:
+def _describe_base(view: ThreadView) -> str:
     base = view.session.base if view.item.ref.is_issue else view.item.base
     return f"base {span(one_line(base))}" if base else ""
 
 
-def _link_session(view: View, text: str, session_id: str) -> str:
+def _link_session(view: ThreadView, text: str, session_id: str) -> str:
     return f"[{text}]({view.console_url.rstrip('/')}/console/#/sessions/{session_id})"
 
 
-def _describe_past_reviews(view: View) -> str:
+def _describe_past_reviews(view: ThreadView) -> str:
     past = view.thread.past_reviews
     if past is None:
         return ""

@@ -19,7 +19,7 @@ STATUS_KEY = "status"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class View:
+class ThreadView:
     """Everything that a decision depends on.
 
     Attributes:

@@ -73,7 +73,7 @@ def is_webhook_event(kind: str, data: Mapping[str, Any]) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class DeliveryRules:
     """Retry settings for deliveries and endpoints.
 
     A delivery gets `tries` attempts. Its delay starts at `first`, grows by `factor` up to `longest`, and is randomly
@@ -125,7 +125,7 @@ def evaluate_delivery(
     testing: bool,
     retry_after: timedelta | None,
     chance: float,
-    rules: Rules,
+    rules: DeliveryRules,
 ) -> DeliveryDecision:
     """Decide the next step after a delivery attempt.
 
@@ -143,6 +143,6 @@ def evaluate_delivery(
     return RetryDelivery(max(wait, min(retry_after or timedelta(0), rules.max_retry_after)))
 
 
-def compute_endpoint_backoff(failed_rounds: int, rules: Rules) -> timedelta:
+def compute_endpoint_backoff(failed_rounds: int, rules: DeliveryRules) -> timedelta:
     """Return an endpoint's backoff after one or more consecutive failed rounds."""
     return min(rules.pause * (1 << min(failed_rounds - 1, 20)), rules.longest_pause)

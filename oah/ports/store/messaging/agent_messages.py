@@ -9,7 +9,7 @@ from typing import Protocol
 
 from oah.core.model.ids import DeliveryId, MessageId, RunId, SessionId, WorkspaceId
 from oah.core.model.messaging.message import AgentMessage, Cursors, MessageState, WakeMode
-from oah.core.policy.messaging.wake import Rules
+from oah.core.policy.messaging.wake import WakeRules
 from oah.ports.store.types import AcceptedRun, Page, RunFence
 
 
@@ -162,7 +162,7 @@ class AgentMessageStore(Protocol):
 class MessageRecoveryStore(Protocol):
     """Recover stalled agent messages and report overdue ones."""
 
-    def sweep_messages(self, rules: Rules, *, limit: int = 500) -> AgentMessageSweepResult:
+    def sweep_messages(self, rules: WakeRules, *, limit: int = 500) -> AgentMessageSweepResult:
         """Expire agent messages and repair their delivery state.
 
         Expiry writes events and a dead letter. The sweep also handles deliveries whose run has ended, messages

@@ -17,7 +17,7 @@ from oah.bootstrap.blobs import choose_request_map
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.storage.artifact import home_archive_prefix, output_key, recording_key
-from oah.core.policy.maintenance.retention import RetentionKind, Rules, plan_pruning
+from oah.core.policy.maintenance.retention import RetentionKind, RetentionRules, plan_pruning
 from oah.core.policy.storage.setup_cache import name_entry, name_key
 from oah.errors import Broken, Conflict, NotFound, Unavailable
 from oah.ports.store.maintenance.dead_letters import DeadLetterFilter
@@ -210,7 +210,7 @@ def test_idempotency_keys_expire_after_a_day_if_run_ended(store_driver: StoreDri
         store_driver.submit(run_id=run, idempotency_key=f"key-{run}", request_hash="h")
     store_driver.settle(store_driver.start())
     age(store_driver, 25 * timedelta(hours=1), "idempotency_keys.created_at", where="key <> 'key-b'")
-    assert prune(store_driver, blobs, Rules(runs=None)) == {RetentionKind.IDEMPOTENCY_KEYS: 1}
+    assert prune(store_driver, blobs, RetentionRules(runs=None)) == {RetentionKind.IDEMPOTENCY_KEYS: 1}
     assert sorted(row[0] for row in store_driver.behind.query("SELECT key FROM idempotency_keys")) == ["key-b", "key-c"]
 
 
@@ -260,7 +260,7 @@ def test_old_audit_jobs_commands_and_workers_are_pruned(store_driver: StoreDrive
 def test_disabled_rules_prune_nothing(store_driver: StoreDriver, blobs: DirectoryBlobs) -> None:
     done(store_driver, "a")
     age_all(store_driver, 1_000 * DAY)
-    kept = Rules(
+    kept = RetentionRules(
         events=None,
         recordings=None,
         runs=None,
@@ -363,10 +363,13 @@ def test_plan_orders_dependents_first_and_clamps_ages() -> None:
         (RetentionKind.RUNS, RetentionKind.SESSIONS),
     ):
         assert order.index(before) < order.index(after)
-    ages = {due.kind: due.age for due in plan_pruning(Rules(events=None, recordings=40 * DAY, runs=timedelta(hours=1)))}
+    ages = {
+        due.kind: due.age
+        for due in plan_pruning(RetentionRules(events=None, recordings=40 * DAY, runs=timedelta(hours=1)))
+    }
     assert ages[RetentionKind.RUNS] == ages[RetentionKind.EVENTS] == ages[RetentionKind.RECORDINGS] == DAY
     assert ages[RetentionKind.IDEMPOTENCY_KEYS] == DAY
-    assert RetentionKind.RUNS not in {due.kind for due in plan_pruning(Rules(runs=None))}
+    assert RetentionKind.RUNS not in {due.kind for due in plan_pruning(RetentionRules(runs=None))}
 
 
 class DistantBlobs(DirectoryBlobs):

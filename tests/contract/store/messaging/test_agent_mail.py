@@ -10,7 +10,7 @@ from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import MessageId, SessionId
 from oah.core.model.messaging.message import MessageMode, MessageState, Priority, Sender
 from oah.core.model.runs.run import RunKind, RunStatus
-from oah.core.policy.messaging.wake import Rules
+from oah.core.policy.messaging.wake import WakeRules
 from oah.errors import Conflict, InvalidRequest, LimitReached
 from oah.ports.store.fleet.commands import InputDelivery
 from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind
@@ -278,7 +278,7 @@ def test_lost_conversation_fails_queued_messages(mail: AgentMail) -> None:
 
 def test_repeated_failures_stop_wakes_until_manual_wake(mail: AgentMail) -> None:
     mail.resumable().eager().send("hello")
-    rules = Rules(pause=timedelta(0), failures=3)
+    rules = WakeRules(pause=timedelta(0), failures=3)
     for failures in (1, 2, 3):
         _, fence = mail.start()
         mail.end(fence, RunStatus.FAILED)
@@ -310,7 +310,7 @@ def test_next_wake_waits_for_backoff(mail: AgentMail) -> None:
         "UPDATE sessions SET wake_after = (SELECT max(created_at) FROM runs) WHERE id = 'ses_1'"
     )
     _extend_backoff(mail)
-    [wake] = mail.sweep(Rules(pause=timedelta(seconds=30), failures=3)).wakes
+    [wake] = mail.sweep(WakeRules(pause=timedelta(seconds=30), failures=3)).wakes
     assert wake.due_in is not None
     assert timedelta(seconds=20) < wake.due_in <= timedelta(seconds=60)
     assert wake.run.deferred
@@ -443,7 +443,7 @@ def test_lost_conversation_notifies_every_sender(mail: AgentMail) -> None:
 
 def test_wakes_back_off_while_user_is_typing(mail: AgentMail) -> None:
     """The wake finds text in the input box and gives up. The leader schedules the next one with backoff."""
-    rules = Rules(pause=timedelta(minutes=5))
+    rules = WakeRules(pause=timedelta(minutes=5))
     mail.resumable().talked(keep=True)
     mail.send("one")
     for pause in (False, True):

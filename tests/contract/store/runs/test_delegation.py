@@ -11,7 +11,7 @@ from oah.adapters.system.ids import SystemIds
 from oah.core.model.dispatch.group import Group, GroupKind
 from oah.core.model.runs.report import DiffSummary, RunReport
 from oah.core.model.runs.run import Outcome, RunStatus
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.delegation.texts import NO_WORK, TIME_IS_UP
 from oah.core.policy.delegation.workplace import find_base
 from oah.core.policy.runs.children import ChildBounds
@@ -100,7 +100,9 @@ def build_services(driver):
         **ports, telemetry=NullTelemetry(), epoch=None, commit=lambda runs: driver.send(*runs), watch_events=None
     )
     unused = dict.fromkeys(("blobs", "mailboxes", "agents", "home_retention"))
-    return ToolServices(**ports, **unused, clock=SystemClock(), ids=SystemIds(), rules=Rules(), submitter=submitter)
+    return ToolServices(
+        **ports, **unused, clock=SystemClock(), ids=SystemIds(), rules=AdmissionRules(), submitter=submitter
+    )
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.artifact import home_archive_prefix
 from oah.core.model.storage.home import HomeMode, SessionHome, Worktree
 from oah.core.model.storage.path_moves import PathMoves
-from oah.core.policy.maintenance.retention import RetentionKind, Rules
+from oah.core.policy.maintenance.retention import RetentionKind, RetentionRules
 from oah.ports.homes import SessionDirectory
 from oah.ports.store.maintenance.retention import RemovableSessions
 from oah.ports.store.protocol import (
@@ -139,7 +139,7 @@ def test_archives_are_pruned_before_session_rows(store: Store, store_driver: Sto
     assert left is not None and (left.archive, left.place) == (None, "")
     assert RetentionKind.HOMES not in prune(store_driver, blobs)
     blobs.put(KEY, b"x")
-    assert prune(store_driver, blobs, Rules(homes=None, runs=None)) == {}
+    assert prune(store_driver, blobs, RetentionRules(homes=None, runs=None)) == {}
 
 
 def try_start_at(store_driver: StoreDriver, place: str | None, session: str = "s1") -> StartReply:

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from oah.adapters.agents.drivers.attachments import load_attachments
-from oah.cli.agent_arguments import ATTACHMENT, MAX_INLINE_BYTES
+from oah.cli.parsing.agent_arguments import ATTACHMENT, MAX_INLINE_BYTES
 from oah.core.specs.run import RunSpec
 from oah.errors import AgentError
 from oah.ports.agent import TurnRequest

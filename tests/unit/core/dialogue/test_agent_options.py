@@ -208,7 +208,7 @@ def test_shortened_dialog_is_approved_only_with_its_own_call(commands, approved)
     dialog = Dialog("permission", DialogKind.PERMISSION, f"{NOTES}\nProceed?", choices, whole=False)
     question = complete_question(dialog, [ToolCall("", "Bash", {"command": each}) for each in commands])
     decision = auto_answer.decide(
-        question_from_dict(question.to_dict()), auto_answer.Rules(auto_answer.PERMISSION_RULES["all"])
+        question_from_dict(question.to_dict()), auto_answer.AnswerRules(auto_answer.PERMISSION_RULES["all"])
     )
     assert (isinstance(decision, auto_answer.Approve), "rm a" in question.text) == (approved, approved)
 

@@ -90,7 +90,7 @@ def test_model_steps_cover_the_time_between_tool_calls() -> None:
 @pytest.mark.parametrize(("command", "chosen"), [("ls", "allow_once"), ("git push", "reject_once"), ("make", None)])
 def test_rules_match_the_command_and_choose_a_one_time_option(command: str, chosen: str | None) -> None:
     tables = [{"action": "allow", "matches": "^ls$"}, {"action": "deny", "matches": "^git push"}]
-    rules = auto_answer.Rules(parse_answer_rules(tables, re.compile, source="test"))
+    rules = auto_answer.AnswerRules(parse_answer_rules(tables, re.compile, source="test"))
     prompt = PermissionPrompt({"kind": "execute", "title": "ls", "rawInput": {"command": command}}, OPTIONS)
     decision = auto_answer.decide(prompt.question, rules)
     assert (None if decision == auto_answer.AskUser() else prompt.select(decision.choice).kind) == chosen

@@ -318,8 +318,8 @@ def test_reservations_wait_in_order_and_survive_a_clock_that_moves_back():
 
 @pytest.mark.parametrize(("failures", "is_retried"), [(0, True), (50, True), (100, False)])
 def test_paced_run_is_retried_whatever_its_policy_says(failures, is_retried):
-    view = retry.View(status=RunStatus.FAILED, error_code=retry.PUBLISH_PACED, failed_attempts=failures)
-    rules = retry.allow_pacing(retry.Rules(max_retries=0, on=frozenset()), view)
+    view = retry.RetryView(status=RunStatus.FAILED, error_code=retry.PUBLISH_PACED, failed_attempts=failures)
+    rules = retry.allow_pacing(retry.RetryRules(max_retries=0, on=frozenset()), view)
     assert isinstance(retry.decide(view, rules, chance=0), retry.Retry) is is_retried
 
 

@@ -8,7 +8,7 @@ from oah.core.policy.access import admission
 from oah.errors import InvalidRequest, PayloadTooLarge
 from tests.support.case_ids import plain_id
 
-RULES = admission.Rules(input_bytes=100, document_depth=2)
+RULES = admission.AdmissionRules(input_bytes=100, document_depth=2)
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 
 

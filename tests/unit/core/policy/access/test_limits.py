@@ -10,7 +10,7 @@ from oah.errors import OahError
 from tests.support.case_ids import plain_id
 from tests.support.samples.run_values import at
 
-RULES = admission.Rules(input_bytes=40, document_bytes=20, document_depth=2, furthest=timedelta(days=1))
+RULES = admission.AdmissionRules(input_bytes=40, document_bytes=20, document_depth=2, furthest=timedelta(days=1))
 DAY = 86_400
 
 
@@ -97,7 +97,7 @@ def test_option_may_be_as_large_as_an_input(size, code):
     ids=plain_id,
 )
 def test_variable(value, code):
-    assert outcome(admission.validate_environment, {"A": value}, admission.Rules()) == (code or {"A": value})
+    assert outcome(admission.validate_environment, {"A": value}, admission.AdmissionRules()) == (code or {"A": value})
 
 
 @pytest.mark.parametrize(("name", "is_valid"), [("gpu-1.a_b", True), ("x" * 63, True), ("x" * 64, False), ("A", False)])

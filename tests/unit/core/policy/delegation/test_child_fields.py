@@ -12,7 +12,7 @@ from oah.core.model.sessions.ancestors import read_ancestors
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.home import Worktree
 from oah.core.options import SessionOptions
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.delegation.child_fields import RUN_LIMITS, SESSION_LIMITS, Parent, derive_child, derive_child_run
 from oah.core.policy.runs.children import ChildAllowlist
 from oah.core.specs.run import RunSpec
@@ -38,7 +38,9 @@ OWN = session(env={"TOKEN": {"secret": "git"}}, worktree=Worktree(repo="/src/app
 
 
 def derive(child, own=OWN):
-    parent = Parent(session=own, run_id="run_1", reach=ChildAllowlist(), setup_hosts=["setup.test"], rules=Rules())
+    parent = Parent(
+        session=own, run_id="run_1", reach=ChildAllowlist(), setup_hosts=["setup.test"], rules=AdmissionRules()
+    )
     return derive_child(child, parent)
 
 

@@ -8,7 +8,7 @@ import pytest
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.providers.provider_rules import ProviderKind, ProviderRules
 from oah.core.model.sessions.session import Session, SessionState
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.delegation.child_fields import Parent, derive_delegate
 from oah.core.policy.delegation.inheritance import (
     derive_session,
@@ -21,7 +21,7 @@ from oah.core.policy.runs.children import ChildAllowlist
 from oah.errors import Forbidden, InvalidRequest
 
 LEVELS = frozenset(f"permissions={each}" for each in ("read_only", "ask", "edit", "all"))
-RULES = Rules(
+RULES = AdmissionRules(
     agent_options={"asks": LEVELS | {"permissions=plan"}, "edits": LEVELS | {"instructions"}, "shell": frozenset()},
     default_permissions={"asks": "ask", "edits": "edit"},
     providers={

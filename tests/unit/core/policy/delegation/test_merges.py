@@ -7,7 +7,7 @@ from oah.core.dialogue.apply_request import find_child_to_apply, list_edits
 from oah.core.model.storage.home import Worktree
 from oah.core.parsing.patch import split_patch
 from oah.core.policy.delegation.merges import EditLimits
-from oah.core.policy.runs.auto_answer import Action, Rule, Rules, describe_tool_call
+from oah.core.policy.runs.auto_answer import Action, AnswerRules, Rule, describe_tool_call
 from oah.core.policy.sessions.path_rules import Original, anchor_in_copy, find_original
 from tests.support.samples.breakers import session_value
 
@@ -88,7 +88,7 @@ def test_rules_bind_a_lead_with_all_permissions(rule, forbidden):
 
 
 def test_workspace_rule_that_denies_an_edit_withholds_the_file():
-    answers = Rules(workspace=(Rule(Action.DENY, "locks", pattern=re2.compile(r"\.lock$")),))
+    answers = AnswerRules(workspace=(Rule(Action.DENY, "locks", pattern=re2.compile(r"\.lock$")),))
     limits = EditLimits(top="/shop", cwd="/shop", has_all_permissions=True, answers=answers)
     assert list(filter(limits.forbids, ("yarn.lock", "app"))) == ["yarn.lock"]
 

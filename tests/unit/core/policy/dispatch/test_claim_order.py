@@ -8,19 +8,19 @@ from hypothesis import strategies as st
 
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.runs.run import ReadyClass
-from oah.core.policy.dispatch.claim_order import Rules, View, build_claim_order, build_class_cycle
+from oah.core.policy.dispatch.claim_order import ClaimOrderRules, ClaimOrderView, build_claim_order, build_class_cycle
 
 lanes = st.lists(st.integers(0, 30), min_size=1, max_size=20, unique=True).map(
     lambda each: tuple(Lane("pool", f"agent-{number}") for number in each)
 )
 weights = st.integers(1, 9)
-rules = st.builds(Rules, weights, weights, weights, weights, st.integers(0, 2))
-views = st.builds(View, lanes, st.integers(1, 9), st.booleans())
-ONE = View((Lane("pool", "shell"),), 8)
+rules = st.builds(ClaimOrderRules, weights, weights, weights, weights, st.integers(0, 2))
+views = st.builds(ClaimOrderView, lanes, st.integers(1, 9), st.booleans())
+ONE = ClaimOrderView((Lane("pool", "shell"),), 8)
 
 
 def test_class_rotation_is_weighted_and_evenly_spread() -> None:
-    cycle = build_class_cycle(Rules())
+    cycle = build_class_cycle(ClaimOrderRules())
     assert Counter(cycle) == {
         ReadyClass.INTERACTIVE: 8,
         ReadyClass.SUBAGENT: 4,
@@ -32,7 +32,7 @@ def test_class_rotation_is_weighted_and_evenly_spread() -> None:
 
 
 def test_resumes_come_first_and_suspects_last() -> None:
-    claim_order = [ready_class for _, ready_class in build_claim_order(ONE, Rules(), counter=0)]
+    claim_order = [ready_class for _, ready_class in build_claim_order(ONE, ClaimOrderRules(), counter=0)]
     assert claim_order == [
         ReadyClass.RESUME,
         ReadyClass.INTERACTIVE,
@@ -43,7 +43,9 @@ def test_resumes_come_first_and_suspects_last() -> None:
 
 
 @given(views, rules, st.integers(0, 10_000))
-def test_order_is_deterministic_and_has_no_duplicates(view: View, rule: Rules, counter: int) -> None:
+def test_order_is_deterministic_and_has_no_duplicates(
+    view: ClaimOrderView, rule: ClaimOrderRules, counter: int
+) -> None:
     claim_order = build_claim_order(view, rule, counter=counter)
     assert len(set(claim_order)) == len(claim_order)
     assert claim_order == build_claim_order(view, rule, counter=counter)
@@ -54,8 +56,10 @@ def test_order_is_deterministic_and_has_no_duplicates(view: View, rule: Rules, c
 
 
 @given(lanes, rules, st.integers(0, 1000))
-def test_every_lane_is_first_in_every_class_at_some_claim(served: tuple[Lane, ...], rule: Rules, start: int) -> None:
-    view = View(served, idle=9)
+def test_every_lane_is_first_in_every_class_at_some_claim(
+    served: tuple[Lane, ...], rule: ClaimOrderRules, start: int
+) -> None:
+    view = ClaimOrderView(served, idle=9)
     first = set()
     for counter in range(start, start + len(build_class_cycle(rule)) * len(served)):
         first.add(build_claim_order(view, rule, counter=counter)[len(served)])
@@ -65,18 +69,22 @@ def test_every_lane_is_first_in_every_class_at_some_claim(served: tuple[Lane, ..
 
 @given(st.integers(0, 1000))
 def test_reserved_slots_take_only_subagents_and_resumes(counter: int) -> None:
-    rule = Rules(subagent_reserve=2)
-    full = {each for _, each in build_claim_order(View(ONE.lanes, 2), rule, counter=counter)}
+    rule = ClaimOrderRules(subagent_reserve=2)
+    full = {each for _, each in build_claim_order(ClaimOrderView(ONE.lanes, 2), rule, counter=counter)}
     assert full == {ReadyClass.RESUME, ReadyClass.SUBAGENT}
-    assert ReadyClass.INTERACTIVE in {each for _, each in build_claim_order(View(ONE.lanes, 3), rule, counter=counter)}
+    assert ReadyClass.INTERACTIVE in {
+        each for _, each in build_claim_order(ClaimOrderView(ONE.lanes, 3), rule, counter=counter)
+    }
 
 
 def test_order_is_empty_without_lanes() -> None:
-    assert build_claim_order(View((), 3), Rules(), counter=1) == ()
+    assert build_claim_order(ClaimOrderView((), 3), ClaimOrderRules(), counter=1) == ()
 
 
 def test_worker_that_awaits_its_restart_skips_only_released_runs() -> None:
-    view = View((Lane("default", "shell"),), 4)
-    full = build_claim_order(view, Rules(), counter=0)
+    view = ClaimOrderView((Lane("default", "shell"),), 4)
+    full = build_claim_order(view, ClaimOrderRules(), counter=0)
     assert full[0][1] is ReadyClass.RESUME
-    assert build_claim_order(View(view.lanes, 4, takes_released=False), Rules(), counter=0) == full[1:]
+    assert (
+        build_claim_order(ClaimOrderView(view.lanes, 4, takes_released=False), ClaimOrderRules(), counter=0) == full[1:]
+    )

@@ -8,9 +8,9 @@ from oah.core.model.fleet.capacity import Limit, Room
 from oah.core.policy.fleet import capacity
 from oah.core.policy.fleet.capacity import (
     STARTUP_PERIOD,
+    CapacityView,
     Memory,
     StartedAgent,
-    View,
     compute_reservation,
     compute_room,
     estimate_memory,
@@ -40,11 +40,11 @@ def memory(headroom, reserved=0):
     ],
 )
 def test_room(state, room):
-    assert compute_room(View(slots=8, waiting_limit=64, **state), weight=1, expected_bytes=300) == room
+    assert compute_room(CapacityView(slots=8, waiting_limit=64, **state), weight=1, expected_bytes=300) == room
 
 
 def test_unknown_needs_do_not_limit_a_profile():
-    view = View(slots=8, used=1, waiting_limit=64, memory=memory(0))
+    view = CapacityView(slots=8, used=1, waiting_limit=64, memory=memory(0))
     assert compute_room(view, weight=3, expected_bytes=0) == Room(2)
 
 
@@ -77,10 +77,10 @@ def test_one_finished_run_sets_the_estimate():
 
 @pytest.mark.parametrize(("free", "fitting"), [(99, 0), (100, 1)])
 def test_worker_with_only_questions_takes_a_run_that_fits_in_the_free_memory(free, fitting):
-    view = capacity.View(slots=2, questions=1, waiting_limit=4, memory=capacity.Memory(headroom=0, free=free))
+    view = capacity.CapacityView(slots=2, questions=1, waiting_limit=4, memory=capacity.Memory(headroom=0, free=free))
     assert capacity.count_fitting_agents(view, 100) == fitting
 
 
 def test_waiting_runs_over_the_limit_leave_room_for_whole_runs_only():
-    view = capacity.View(slots=4, waiting=1, waiting_limit=0)
+    view = capacity.CapacityView(slots=4, waiting=1, waiting_limit=0)
     assert capacity.compute_room(view, weight=2, expected_bytes=0).runs == 1

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.policy.fleet import pressure
-from oah.core.policy.fleet.pressure import Pressure, Resource, Rules, Usage, evaluate_pressure
+from oah.core.policy.fleet.pressure import Pressure, PressureRules, Resource, Usage, evaluate_pressure
 
-RULES = Rules(memory=0.9, load=4.0, disk=0.95, hysteresis=0.1, hold=timedelta(seconds=10))
+RULES = PressureRules(memory=0.9, load=4.0, disk=0.95, hysteresis=0.1, hold=timedelta(seconds=10))
 readings = st.one_of(st.none(), st.floats(0, 1.2))
 
 
@@ -47,7 +47,7 @@ def test_resources_are_tracked_independently() -> None:
 
 
 def test_zero_threshold_disables_check() -> None:
-    off = Rules(memory=0, load=0, disk=0)
+    off = PressureRules(memory=0, load=0, disk=0)
     assert not evaluate_pressure(Usage(memory=1.0, load=99.0, disk=1.0), off, Pressure(), now=0.0)
 
 
@@ -69,9 +69,9 @@ def test_pressure_never_flaps(samples: list[float | None], every: float) -> None
 def test_idle_worker_on_a_busy_laptop_takes_runs_unless_thresholds_are_explicit() -> None:
     laptop = Usage(memory=0.94, memory_free=1 << 30, disk=0.97, disk_free=15 << 30)
     full = Usage(memory=0.99, memory_free=1 << 20, disk=0.99, disk_free=1 << 20)
-    defaults = Rules(soft=frozenset(Resource))
+    defaults = PressureRules(soft=frozenset(Resource))
     assert not evaluate_pressure(laptop, defaults, Pressure(), now=0, idle=True)
-    for usage, rules, idle in ((laptop, defaults, False), (laptop, Rules(), True), (full, defaults, True)):
+    for usage, rules, idle in ((laptop, defaults, False), (laptop, PressureRules(), True), (full, defaults, True)):
         assert evaluate_pressure(usage, rules, Pressure(), now=0, idle=idle).names == ("memory", "disk")
 
 
@@ -85,5 +85,5 @@ def test_idle_worker_on_a_busy_laptop_takes_runs_unless_thresholds_are_explicit(
 )
 def test_idle_worker_ignores_a_soft_threshold_only_with_room_for_a_run(free, pressed):
     usage = pressure.Usage(memory=1, disk=1, load=100, **free)
-    rules = pressure.Rules(soft=frozenset(pressure.Resource))
+    rules = pressure.PressureRules(soft=frozenset(pressure.Resource))
     assert pressure.evaluate_pressure(usage, rules, pressure.Pressure(), now=0, idle=True).names == pressed

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from oah.core.policy.isolation import egress
 from oah.core.policy.isolation.egress import (
     AddressRange,
-    Rules,
+    EgressRules,
     get_denial_reason,
     parse_networks,
     parse_target_url,
@@ -21,7 +21,7 @@ from oah.core.policy.isolation.egress import (
 from oah.errors import InvalidRequest
 from tests.support.case_ids import plain_id
 
-STRICT = Rules()
+STRICT = EgressRules()
 INNER = (
     *("127.0.0.1", "127.8.9.1", "10.0.0.1", "172.16.0.1", "172.31.255.255", "192.168.1.1", "169.254.169.254"),
     *("100.64.0.1", "100.127.255.255", "0.0.0.0", "0.1.2.3", "255.255.255.255", "224.0.0.1", "239.1.1.1", "192.0.0.8"),
@@ -63,8 +63,8 @@ def test_policy_agrees_with_stdlib_private_ranges(address: IPv4Address | IPv6Add
 def test_looser_rules_never_reject_more(address: IPv4Address | IPv6Address) -> None:
     rules = (
         STRICT,
-        Rules(allow_private=True),
-        Rules(allow_private=True, allowed=parse_networks(["0.0.0.0/0", "::/0"])),
+        EgressRules(allow_private=True),
+        EgressRules(allow_private=True, allowed=parse_networks(["0.0.0.0/0", "::/0"])),
     )
     open_ = [get_denial_reason(str(address), each) is None for each in rules]
     assert open_ == sorted(open_)
@@ -74,17 +74,17 @@ def test_looser_rules_never_reject_more(address: IPv4Address | IPv6Address) -> N
 
 
 def test_link_local_requires_explicit_allowlist() -> None:
-    private = Rules(allow_private=True)
+    private = EgressRules(allow_private=True)
     assert get_denial_reason("127.0.0.1", private) is None
     assert get_denial_reason("10.1.1.1", private) is None
     assert get_denial_reason("100.64.0.1", private) is None
     assert get_denial_reason("169.254.169.254", private), "cloud metadata addresses stay blocked"
-    named = Rules(allowed=parse_networks(["10.1.0.0/16", "fe80::/10"]))
+    named = EgressRules(allowed=parse_networks(["10.1.0.0/16", "fe80::/10"]))
     assert get_denial_reason("10.1.2.3", named) is None
     assert get_denial_reason("::ffff:10.1.2.3", named) is None
     assert get_denial_reason("fe80::9%eth1", named) is None
     assert get_denial_reason("10.2.0.1", named)
-    assert get_denial_reason("0.0.0.0", Rules(allow_private=True, allowed=parse_networks(["0.0.0.0/0"])))
+    assert get_denial_reason("0.0.0.0", EgressRules(allow_private=True, allowed=parse_networks(["0.0.0.0/0"])))
     with pytest.raises(InvalidRequest):
         parse_networks(["10.0.0.0/99"])
 
@@ -119,7 +119,7 @@ def test_loopback_url_is_rejected_before_resolution(host: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         validate_target(parse_target_url(f"http://{host}/"), STRICT)
     assert refused.value.code == "address_refused"
-    validate_target(parse_target_url(f"http://{host}/"), Rules(allow_private=True))
+    validate_target(parse_target_url(f"http://{host}/"), EgressRules(allow_private=True))
 
 
 def test_hostname_check_is_deferred_until_resolution() -> None:

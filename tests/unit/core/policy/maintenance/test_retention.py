@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.policy.maintenance.retention import RetentionKind, Rules, plan_pruning
+from oah.core.policy.maintenance.retention import RetentionKind, RetentionRules, plan_pruning
 
 DAY = timedelta(days=1)
 
@@ -22,13 +22,13 @@ DAY = timedelta(days=1)
     ],
 )
 def test_nothing_outlives_the_record_that_it_needs(days, expected):
-    rules = Rules(**{name: each and each * DAY for name, each in days.items()})
+    rules = RetentionRules(**{name: each and each * DAY for name, each in days.items()})
     ages = {step.kind: step.age / DAY for step in plan_pruning(rules)}
     assert {kind: ages.get(kind) for kind in expected} == expected
 
 
 def test_every_kind_is_pruned_after_the_records_that_refer_to_it():
-    order = [step.kind for step in plan_pruning(Rules())]
+    order = [step.kind for step in plan_pruning(RetentionRules())]
     assert set(order) == set(RetentionKind)
     for kind in ("dead_letters", "idempotency_keys", "events", "recordings", "homes"):
         assert order.index(kind) < order.index("runs") < order.index("sessions")

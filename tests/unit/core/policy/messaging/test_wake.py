@@ -12,12 +12,12 @@ from oah.core.model.messaging.message import WakeMode
 from oah.core.policy.messaging.wake import (
     SESSION_CLOSED,
     UNRECOVERABLE,
-    Rules,
     SkipWake,
     Undeliverable,
-    View,
     Wake,
+    WakeRules,
     WakeSkipReason,
+    WakeView,
     decide,
     should_disable_wakes,
 )
@@ -29,31 +29,31 @@ SECOND = timedelta(seconds=1)
 @pytest.mark.parametrize(
     ("view", "decision"),
     [
-        (View(waiting=0, mode=EAGER), SkipWake(WakeSkipReason.NOTHING_WAITS)),
-        (View(waiting=1), SkipWake(WakeSkipReason.LAZY)),
-        (View(waiting=1, mode=EAGER), Wake()),
-        (View(waiting=1, mode=EAGER, pause_left=SECOND), Wake(SECOND)),
-        (View(waiting=1, mode=EAGER, pause_left=-SECOND), Wake()),
-        (View(waiting=1, alive=True), Wake()),
-        (View(waiting=1, alive=True, pause_left=SECOND), Wake()),
-        (View(waiting=1, alive=True, stopped="crashes", mode=EAGER), Wake()),
-        (View(waiting=1, mode=EAGER, stopped="crashes"), SkipWake(WakeSkipReason.STOPPED)),
-        (View(waiting=9, mode=EAGER, in_progress=True), SkipWake(WakeSkipReason.UNDER_WAY)),
-        (View(waiting=9, mode=EAGER, run_next=True), SkipWake(WakeSkipReason.RUN_NEXT)),
-        (View(waiting=1, mode=EAGER, had_turns=True, resumable=True), Wake()),
-        (View(waiting=1, mode=EAGER, had_turns=True, alive=True), Wake()),
-        (View(waiting=1, mode=EAGER, had_turns=True), Undeliverable(UNRECOVERABLE)),
-        (View(waiting=1, had_turns=True), Undeliverable(UNRECOVERABLE)),
-        (View(waiting=1, had_turns=True, resumable=True), SkipWake(WakeSkipReason.LAZY)),
-        (View(waiting=1, mode=EAGER, is_open=False), Undeliverable(SESSION_CLOSED)),
+        (WakeView(waiting=0, mode=EAGER), SkipWake(WakeSkipReason.NOTHING_WAITS)),
+        (WakeView(waiting=1), SkipWake(WakeSkipReason.LAZY)),
+        (WakeView(waiting=1, mode=EAGER), Wake()),
+        (WakeView(waiting=1, mode=EAGER, pause_left=SECOND), Wake(SECOND)),
+        (WakeView(waiting=1, mode=EAGER, pause_left=-SECOND), Wake()),
+        (WakeView(waiting=1, alive=True), Wake()),
+        (WakeView(waiting=1, alive=True, pause_left=SECOND), Wake()),
+        (WakeView(waiting=1, alive=True, stopped="crashes", mode=EAGER), Wake()),
+        (WakeView(waiting=1, mode=EAGER, stopped="crashes"), SkipWake(WakeSkipReason.STOPPED)),
+        (WakeView(waiting=9, mode=EAGER, in_progress=True), SkipWake(WakeSkipReason.UNDER_WAY)),
+        (WakeView(waiting=9, mode=EAGER, run_next=True), SkipWake(WakeSkipReason.RUN_NEXT)),
+        (WakeView(waiting=1, mode=EAGER, had_turns=True, resumable=True), Wake()),
+        (WakeView(waiting=1, mode=EAGER, had_turns=True, alive=True), Wake()),
+        (WakeView(waiting=1, mode=EAGER, had_turns=True), Undeliverable(UNRECOVERABLE)),
+        (WakeView(waiting=1, had_turns=True), Undeliverable(UNRECOVERABLE)),
+        (WakeView(waiting=1, had_turns=True, resumable=True), SkipWake(WakeSkipReason.LAZY)),
+        (WakeView(waiting=1, mode=EAGER, is_open=False), Undeliverable(SESSION_CLOSED)),
     ],
 )
-def test_wake_decision_follows_session_state(view: View, decision: object) -> None:
+def test_wake_decision_follows_session_state(view: WakeView, decision: object) -> None:
     assert decide(view) == decision
 
 
 views = st.builds(
-    View,
+    WakeView,
     waiting=st.integers(0, 3),
     mode=st.sampled_from(WakeMode),
     is_open=st.booleans(),
@@ -68,7 +68,7 @@ views = st.builds(
 
 
 @given(views)
-def test_wake_requires_messages_and_no_pending_run(view: View) -> None:
+def test_wake_requires_messages_and_no_pending_run(view: WakeView) -> None:
     decision = decide(view)
     if isinstance(decision, Wake):
         assert view.waiting
@@ -82,7 +82,7 @@ def test_wake_requires_messages_and_no_pending_run(view: View) -> None:
 
 
 @given(views)
-def test_decision_reason_matches_session_state(view: View) -> None:
+def test_decision_reason_matches_session_state(view: WakeView) -> None:
     match decide(view):
         case SkipWake(reason=WakeSkipReason.NOTHING_WAITS):
             assert not view.waiting
@@ -99,9 +99,9 @@ def test_decision_reason_matches_session_state(view: View) -> None:
 
 
 def test_wakes_stop_after_three_failures() -> None:
-    assert [should_disable_wakes(number, Rules()) for number in range(5)] == [False, False, False, True, True]
+    assert [should_disable_wakes(number, WakeRules()) for number in range(5)] == [False, False, False, True, True]
 
 
 @pytest.mark.parametrize(("pause_left", "after"), [(SECOND, SECOND), (-SECOND, timedelta(0))])
 def test_repeated_wake_of_a_live_agent_waits_for_the_pause(pause_left: timedelta, after: timedelta) -> None:
-    assert decide(View(waiting=1, alive=True, repeated=True, pause_left=pause_left)) == Wake(after)
+    assert decide(WakeView(waiting=1, alive=True, repeated=True, pause_left=pause_left)) == Wake(after)

@@ -17,7 +17,7 @@ from oah.core.model.runs.run import RunStatus
 from oah.core.model.scaling.pods import NewWorkers
 from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.home import HomeMode, SessionHome
-from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage, View, WaitCode, find_wait_reason
+from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage, WaitCode, WaitingRunView, find_wait_reason
 
 LANE = Lane("default", "shell")
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
@@ -46,7 +46,7 @@ def worker(**more: Any) -> WorkerReport:
     return replace(report, **more)
 
 
-FREE = View(status=RunStatus.QUEUED, lane=LANE, workers=(worker(),))
+FREE = WaitingRunView(status=RunStatus.QUEUED, lane=LANE, workers=(worker(),))
 BUSY = worker(busy=2, state=WorkerState.BUSY)
 
 
@@ -180,7 +180,7 @@ def test_highest_precedence_reason_is_reported(views: list[dict[str, Any]], code
 
 @given(
     st.builds(
-        View,
+        WaitingRunView,
         status=st.sampled_from(RunStatus),
         lane=st.just(LANE),
         deferred=st.booleans(),
@@ -197,7 +197,7 @@ def test_highest_precedence_reason_is_reported(views: list[dict[str, Any]], code
         leader=st.booleans(),
     )
 )
-def test_reason_exists_exactly_for_waiting_runs(view: View) -> None:
+def test_reason_exists_exactly_for_waiting_runs(view: WaitingRunView) -> None:
     waits = view.status in (RunStatus.QUEUED, RunStatus.WAITING_TOOL)
     assert (find_wait_reason(view) is not None) == waits
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from oah.bootstrap.providers.prices import build_turn_pricer
-from oah.cli.connection import load_settings
+from oah.cli.server_access.connection import load_settings
 from oah.core.model.providers.prices import ModelCall
 from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
 from oah.errors import OahError

@@ -6,9 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.policy.recovery.clock_jumps import ClockSample, ClockState, Rules, create_clock_state, record_clock_sample
+from oah.core.policy.recovery.clock_jumps import (
+    ClockJumpRules,
+    ClockSample,
+    ClockState,
+    create_clock_state,
+    record_clock_sample,
+)
 
-RULES = Rules(lease=timedelta(seconds=6), margin=timedelta(seconds=1))
+RULES = ClockJumpRules(lease=timedelta(seconds=6), margin=timedelta(seconds=1))
 
 
 def _read(boottime: float, offset: float, *, width: float = 0.01) -> ClockSample:

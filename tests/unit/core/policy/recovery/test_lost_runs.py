@@ -12,13 +12,13 @@ from oah.core.policy.recovery.lost_runs import (
     Cancel,
     DropOwner,
     Fail,
+    LostRunView,
     Override,
     Quarantine,
+    RecoveryRules,
     Requeue,
-    Rules,
     Source,
     Strategy,
-    View,
     decide,
     is_suspect,
     parse_override,
@@ -26,8 +26,8 @@ from oah.core.policy.recovery.lost_runs import (
     takes_last_attempt,
 )
 
-views = st.builds(View, st.none() | st.sampled_from(RunStatus), st.integers(0, 9), st.booleans())
-rules = st.builds(Rules, st.sampled_from(Strategy), st.integers(0, 5))
+views = st.builds(LostRunView, st.none() | st.sampled_from(RunStatus), st.integers(0, 9), st.booleans())
+rules = st.builds(RecoveryRules, st.sampled_from(Strategy), st.integers(0, 5))
 
 RUNNING, WAITING = RunStatus.RUNNING, RunStatus.WAITING_TOOL
 UNCOUNTED = Requeue("automatic_requeue", counted=False)
@@ -36,63 +36,79 @@ UNCOUNTED = Requeue("automatic_requeue", counted=False)
 @pytest.mark.parametrize(
     ("view", "rule", "expected"),
     [
-        (View(RUNNING), Rules(Strategy.FAIL), Fail("fail_closed")),
-        (View(RUNNING), Rules(Strategy.REQUEUE_RUNNING), Requeue("automatic_requeue")),
-        (View(RUNNING), Rules(Strategy.REQUEUE_ALL), Requeue("automatic_requeue")),
-        (View(WAITING), Rules(Strategy.REQUEUE_RUNNING), Quarantine("waiting_tool_manual_resume_required")),
-        (View(WAITING), Rules(Strategy.REQUEUE_ALL), Requeue("automatic_requeue")),
-        (View(WAITING, awaits_agents=True), Rules(Strategy.REQUEUE_RUNNING), Requeue("automatic_requeue")),
-        (View(RUNNING, 2), Rules(Strategy.REQUEUE_RUNNING, 3), Requeue("automatic_requeue")),
-        (View(RUNNING, 3), Rules(Strategy.REQUEUE_RUNNING, 3), Quarantine("max_attempts_exhausted")),
-        (View(RUNNING), Rules(Strategy.REQUEUE_RUNNING, 0), Quarantine("max_attempts_exhausted")),
-        (View(RUNNING, 9), Rules(Strategy.FAIL, 3), Fail("fail_closed")),
-        (View(RUNNING, 9, cancel_requested=True), Rules(Strategy.REQUEUE_ALL), Cancel("cancel_requested")),
-        (View(RUNNING, 3, announced=True), Rules(Strategy.REQUEUE_RUNNING, 3), UNCOUNTED),
-        (View(RUNNING, announced=True), Rules(Strategy.REQUEUE_RUNNING, 0), UNCOUNTED),
-        (View(RUNNING, announced=True), Rules(Strategy.FAIL), Fail("fail_closed")),
-        (View(WAITING, announced=True), Rules(Strategy.REQUEUE_ALL), UNCOUNTED),
+        (LostRunView(RUNNING), RecoveryRules(Strategy.FAIL), Fail("fail_closed")),
+        (LostRunView(RUNNING), RecoveryRules(Strategy.REQUEUE_RUNNING), Requeue("automatic_requeue")),
+        (LostRunView(RUNNING), RecoveryRules(Strategy.REQUEUE_ALL), Requeue("automatic_requeue")),
         (
-            View(WAITING, announced=True),
-            Rules(Strategy.REQUEUE_RUNNING),
+            LostRunView(WAITING),
+            RecoveryRules(Strategy.REQUEUE_RUNNING),
             Quarantine("waiting_tool_manual_resume_required"),
         ),
-        (View(RUNNING, announced=True, uncounted_losses=19), Rules(Strategy.REQUEUE_RUNNING), UNCOUNTED),
+        (LostRunView(WAITING), RecoveryRules(Strategy.REQUEUE_ALL), Requeue("automatic_requeue")),
         (
-            View(RUNNING, announced=True, uncounted_losses=20),
-            Rules(Strategy.REQUEUE_RUNNING),
+            LostRunView(WAITING, awaits_agents=True),
+            RecoveryRules(Strategy.REQUEUE_RUNNING),
             Requeue("automatic_requeue"),
         ),
-        (View(None), Rules(Strategy.FAIL), DropOwner("no_active_run")),
-        (View(RunStatus.COMPLETED, 9, cancel_requested=True), Rules(Strategy.FAIL), DropOwner("no_active_run")),
+        (LostRunView(RUNNING, 2), RecoveryRules(Strategy.REQUEUE_RUNNING, 3), Requeue("automatic_requeue")),
+        (LostRunView(RUNNING, 3), RecoveryRules(Strategy.REQUEUE_RUNNING, 3), Quarantine("max_attempts_exhausted")),
+        (LostRunView(RUNNING), RecoveryRules(Strategy.REQUEUE_RUNNING, 0), Quarantine("max_attempts_exhausted")),
+        (LostRunView(RUNNING, 9), RecoveryRules(Strategy.FAIL, 3), Fail("fail_closed")),
+        (
+            LostRunView(RUNNING, 9, cancel_requested=True),
+            RecoveryRules(Strategy.REQUEUE_ALL),
+            Cancel("cancel_requested"),
+        ),
+        (LostRunView(RUNNING, 3, announced=True), RecoveryRules(Strategy.REQUEUE_RUNNING, 3), UNCOUNTED),
+        (LostRunView(RUNNING, announced=True), RecoveryRules(Strategy.REQUEUE_RUNNING, 0), UNCOUNTED),
+        (LostRunView(RUNNING, announced=True), RecoveryRules(Strategy.FAIL), Fail("fail_closed")),
+        (LostRunView(WAITING, announced=True), RecoveryRules(Strategy.REQUEUE_ALL), UNCOUNTED),
+        (
+            LostRunView(WAITING, announced=True),
+            RecoveryRules(Strategy.REQUEUE_RUNNING),
+            Quarantine("waiting_tool_manual_resume_required"),
+        ),
+        (LostRunView(RUNNING, announced=True, uncounted_losses=19), RecoveryRules(Strategy.REQUEUE_RUNNING), UNCOUNTED),
+        (
+            LostRunView(RUNNING, announced=True, uncounted_losses=20),
+            RecoveryRules(Strategy.REQUEUE_RUNNING),
+            Requeue("automatic_requeue"),
+        ),
+        (LostRunView(None), RecoveryRules(Strategy.FAIL), DropOwner("no_active_run")),
+        (
+            LostRunView(RunStatus.COMPLETED, 9, cancel_requested=True),
+            RecoveryRules(Strategy.FAIL),
+            DropOwner("no_active_run"),
+        ),
     ],
 )
-def test_decisions(view: View, rule: Rules, expected: object) -> None:
+def test_decisions(view: LostRunView, rule: RecoveryRules, expected: object) -> None:
     assert decide(view, rule) == expected
 
 
 @given(views, rules)
-def test_cancel_request_takes_precedence(view: View, rule: Rules) -> None:
+def test_cancel_request_takes_precedence(view: LostRunView, rule: RecoveryRules) -> None:
     cancelling = replace(view, cancel_requested=True)
     active = cancelling.status is not None and cancelling.status.active
     assert isinstance(decide(cancelling, rule), Cancel if active else DropOwner)
 
 
 @given(views, rules)
-def test_owner_without_active_run_is_dropped(view: View, rule: Rules) -> None:
+def test_owner_without_active_run_is_dropped(view: LostRunView, rule: RecoveryRules) -> None:
     active = view.status is not None and view.status.active
     assert isinstance(decide(view, rule), DropOwner) != active
 
 
 @given(rules, st.sampled_from([RUNNING, WAITING]))
-def test_a_run_is_queued_again_at_most_max_attempts_times(rule: Rules, status: RunStatus) -> None:
+def test_a_run_is_queued_again_at_most_max_attempts_times(rule: RecoveryRules, status: RunStatus) -> None:
     requeues = 0
-    while isinstance(decide(View(status, requeues), rule), Requeue):
+    while isinstance(decide(LostRunView(status, requeues), rule), Requeue):
         requeues += 1
     assert requeues in (0, rule.max_attempts)
 
 
 @given(views, rules)
-def test_every_decision_is_valid_run_transition(view: View, rule: Rules) -> None:
+def test_every_decision_is_valid_run_transition(view: LostRunView, rule: RecoveryRules) -> None:
     decision = decide(view, rule)
     if view.status is not None and not isinstance(decision, DropOwner):
         assert view.status in (RunStatus.RUNNING, RunStatus.WAITING_TOOL)
@@ -106,7 +122,7 @@ overrides = st.builds(Override, st.none() | st.sampled_from(Strategy), st.none()
 
 @given(rules, overrides, overrides, overrides)
 def test_most_specific_override_wins_per_field(
-    deployment: Rules, run: Override, profile: Override, workspace: Override
+    deployment: RecoveryRules, run: Override, profile: Override, workspace: Override
 ) -> None:
     found = resolve(deployment, run=run, profile=profile, workspace=workspace)
     sources = [(Source.RUN, run), (Source.PROFILE, profile), (Source.WORKSPACE, workspace)]
@@ -122,13 +138,13 @@ def test_most_specific_override_wins_per_field(
 def test_attended_conversation_requeues_all_unless_a_strategy_is_set(source: Source) -> None:
     is_set = source is not Source.CONVERSATION
     overrides = {source.value: Override(Strategy.REQUEUE_RUNNING)} if is_set else {"run": Override(max_attempts=3)}
-    found = resolve(Rules(Strategy.REQUEUE_RUNNING), is_attended=True, **overrides)
-    assert found.rules == Rules(Strategy.REQUEUE_RUNNING if is_set else Strategy.REQUEUE_ALL)
+    found = resolve(RecoveryRules(Strategy.REQUEUE_RUNNING), is_attended=True, **overrides)
+    assert found.rules == RecoveryRules(Strategy.REQUEUE_RUNNING if is_set else Strategy.REQUEUE_ALL)
     assert found.strategy_from is source
 
 
 def test_empty_or_unknown_override_is_ignored() -> None:
-    deployment = Rules(Strategy.REQUEUE_RUNNING, 3)
+    deployment = RecoveryRules(Strategy.REQUEUE_RUNNING, 3)
     assert resolve(deployment).rules == deployment
     assert parse_override(None, None) == parse_override("of_a_later_release", None) == Override()
     assert parse_override("requeue_all", 0) == Override(Strategy.REQUEUE_ALL, 0)
@@ -150,4 +166,4 @@ def test_recovered_run_is_a_suspect_unless_its_record_says_otherwise(losses, rec
 
 @pytest.mark.parametrize(("losses", "expected"), [(1, False), (2, True), (3, False)])
 def test_last_attempt_is_the_one_before_quarantine(losses: int, expected: bool) -> None:
-    assert takes_last_attempt(View(RUNNING, losses), Rules(Strategy.REQUEUE_RUNNING, 3)) is expected
+    assert takes_last_attempt(LostRunView(RUNNING, losses), RecoveryRules(Strategy.REQUEUE_RUNNING, 3)) is expected

@@ -7,14 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from oah.core.model.sessions.session import Placement
-from oah.core.policy.recovery.orphan import Orphan, Restore, Rules, View, Wait, evaluate_owner
+from oah.core.policy.recovery.orphan import Orphan, OrphanRules, OrphanView, Restore, Wait, evaluate_owner
 
 LEASE = timedelta(seconds=6)
-RULES = Rules(LEASE)
+RULES = OrphanRules(LEASE)
 seconds = st.floats(-20, 60).map(lambda each: timedelta(seconds=each))
 ages = st.floats(0, 60).map(lambda each: timedelta(seconds=each))
 views = st.builds(
-    View,
+    OrphanView,
     mark_age=ages,
     place=st.sampled_from(Placement),
     same_token=st.booleans(),
@@ -23,7 +23,7 @@ views = st.builds(
     on_hold=st.booleans(),
 )
 
-GONE = View(mark_age=LEASE, place=Placement.IDLE, same_token=False, life=None, open_for=LEASE, on_hold=False)
+GONE = OrphanView(mark_age=LEASE, place=Placement.IDLE, same_token=False, life=None, open_for=LEASE, on_hold=False)
 
 
 def test_stale_redis_and_sql_confirmations_mean_orphan() -> None:
@@ -49,7 +49,7 @@ def test_lease_with_other_token_does_not_confirm_owner() -> None:
 
 
 @given(views)
-def test_orphan_never_has_live_lease_confirmation(view: View) -> None:
+def test_orphan_never_has_live_lease_confirmation(view: OrphanView) -> None:
     decision = evaluate_owner(view, RULES)
     witnessed = view.place in (Placement.LEASED, Placement.PARKED) and view.same_token
     if isinstance(decision, Orphan):
@@ -61,7 +61,7 @@ def test_orphan_never_has_live_lease_confirmation(view: View) -> None:
 
 
 @given(views)
-def test_restored_lease_expires_with_sql_mark(view: View) -> None:
+def test_restored_lease_expires_with_sql_mark(view: OrphanView) -> None:
     decision = evaluate_owner(view, RULES)
     if isinstance(decision, Restore):
         assert timedelta(0) < decision.life

@@ -14,11 +14,11 @@ from hypothesis import strategies as st
 
 from oah.core.model.runs.run import RunStatus
 from oah.core.policy.recovery.lost_runs import (
+    LostRunView,
     Quarantine,
+    RecoveryRules,
     Requeue,
-    Rules,
     Strategy,
-    View,
     becomes_suspect,
     decide,
     takes_last_attempt,
@@ -42,8 +42,10 @@ class Run:
     interrupted_by: list[Run] = field(default_factory=list)
 
     @property
-    def loss(self) -> tuple[View, Rules]:
-        return View(RunStatus.RUNNING, self.recovered), Rules(Strategy.REQUEUE_RUNNING, self.max_attempts)
+    def loss(self) -> tuple[LostRunView, RecoveryRules]:
+        return LostRunView(RunStatus.RUNNING, self.recovered), RecoveryRules(
+            Strategy.REQUEUE_RUNNING, self.max_attempts
+        )
 
 
 @dataclass

@@ -18,11 +18,11 @@ from oah.core.policy.runs.answer_schema import parse_answer_rules
 from oah.core.policy.runs.auto_answer import (
     ASK_ALWAYS,
     Action,
+    AnswerRules,
     Approve,
     AskUser,
     Deny,
     Rule,
-    Rules,
     decide,
     describe_tool_call,
 )
@@ -40,8 +40,8 @@ def rules(*tables: dict[str, Any]) -> tuple[Rule, ...]:
     return parse_answer_rules(tables, re.compile, source="test")
 
 
-def of(*tables: dict[str, Any], profile: tuple[dict[str, Any], ...] = ()) -> Rules:
-    return Rules(workspace=rules(*tables), profile=rules(*profile))
+def of(*tables: dict[str, Any], profile: tuple[dict[str, Any], ...] = ()) -> AnswerRules:
+    return AnswerRules(workspace=rules(*tables), profile=rules(*profile))
 
 
 ALLOW_LS: dict[str, Any] = {"action": "allow", "name": "ls", "matches": r"^\s*ls "}

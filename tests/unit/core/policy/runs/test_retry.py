@@ -25,8 +25,8 @@ from oah.core.policy.runs.retry import (
     GiveUp,
     Reason,
     Retry,
-    Rules,
-    View,
+    RetryRules,
+    RetryView,
     apply_retry_options,
     compute_retry_delay,
     decide,
@@ -41,7 +41,7 @@ codes = st.sampled_from(
     ["exit_nonzero", "agent_exited", "own_code", *sorted(OPT_IN_RETRY_CODES), *sorted(NON_RETRYABLE_CODES)]
 )
 rules = st.builds(
-    Rules,
+    RetryRules,
     max_retries=st.integers(0, MAX_RETRIES),
     initial=durations,
     factor=st.floats(1, 1_000),
@@ -50,7 +50,7 @@ rules = st.builds(
     on=st.none() | st.frozensets(codes, max_size=4),
 )
 views = st.builds(
-    View,
+    RetryView,
     status=st.sampled_from(RunStatus),
     error_code=st.none() | codes,
     failed_attempts=st.integers(0, 2 * MAX_RETRIES),
@@ -61,7 +61,7 @@ chances = st.floats(0, 1)
 
 
 @given(views, rules, chances)
-def test_retry_respects_limits_and_stop_requests(view: View, of: Rules, chance: float) -> None:
+def test_retry_respects_limits_and_stop_requests(view: RetryView, of: RetryRules, chance: float) -> None:
     match decide(view, of, chance=chance):
         case Retry(delay=delay):
             assert timedelta(0) <= delay <= of.maximum
@@ -76,7 +76,7 @@ def test_retry_respects_limits_and_stop_requests(view: View, of: Rules, chance: 
 
 
 @given(rules, st.integers(0, 300), chances)
-def test_backoff_grows_to_maximum(of: Rules, failures: int, chance: float) -> None:
+def test_backoff_grows_to_maximum(of: RetryRules, failures: int, chance: float) -> None:
     still = replace(of, jitter=0.0)
     assert (
         compute_retry_delay(failures, still, chance=chance)
@@ -88,10 +88,10 @@ def test_backoff_grows_to_maximum(of: Rules, failures: int, chance: float) -> No
 
 
 @given(rules, chances)
-def test_failing_run_starts_max_retries_plus_one_times(of: Rules, chance: float) -> None:
+def test_failing_run_starts_max_retries_plus_one_times(of: RetryRules, chance: float) -> None:
     of = replace(of, on=None)
     starts = 1
-    view = View(status=RunStatus.FAILED, error_code="exit_nonzero")
+    view = RetryView(status=RunStatus.FAILED, error_code="exit_nonzero")
     while isinstance(decide(view, of, chance=chance), Retry):
         view = replace(view, failed_attempts=view.failed_attempts + 1)
         starts += 1
@@ -99,12 +99,12 @@ def test_failing_run_starts_max_retries_plus_one_times(of: Rules, chance: float)
 
 
 @given(views, rules, chances)
-def test_cancelled_is_never_retried(view: View, of: Rules, chance: float) -> None:
+def test_cancelled_is_never_retried(view: RetryView, of: RetryRules, chance: float) -> None:
     assert decide(replace(view, status=RunStatus.CANCELLED), of, chance=chance) == GiveUp(Reason.STOPPED)
     assert decide(replace(view, stopped=True), of, chance=chance) == GiveUp(Reason.STOPPED)
 
 
-WILLING = Rules(max_retries=3, initial=2 * SECOND, factor=3, maximum=10 * SECOND, jitter=0.5)
+WILLING = RetryRules(max_retries=3, initial=2 * SECOND, factor=3, maximum=10 * SECOND, jitter=0.5)
 FLAGS = {
     "exit_nonzero": (True, True),
     "agent_exited": (True, True),
@@ -174,13 +174,13 @@ def test_backoff_matches_expected_values() -> None:
 
 
 def test_reasons_for_giving_up() -> None:
-    failed = View(status=RunStatus.FAILED, error_code="exit_nonzero")
+    failed = RetryView(status=RunStatus.FAILED, error_code="exit_nonzero")
     assert decide(replace(failed, status=RunStatus.COMPLETED), WILLING, chance=0) == GiveUp(Reason.NOT_FAILED)
     assert decide(replace(failed, error_code=None), WILLING, chance=0) == GiveUp(Reason.NOT_RETRYABLE)
     assert decide(replace(failed, failed_attempts=3), WILLING, chance=0) == GiveUp(Reason.SPENT)
     assert decide(replace(failed, left=2 * SECOND), WILLING, chance=0) == GiveUp(Reason.DEADLINE)
     assert decide(replace(failed, left=2.1 * SECOND), WILLING, chance=0) == Retry(2 * SECOND)
-    assert decide(failed, Rules(), chance=0) == GiveUp(Reason.SPENT), "retries are off by default"
+    assert decide(failed, RetryRules(), chance=0) == GiveUp(Reason.SPENT), "retries are off by default"
 
 
 def test_option_precedence_is_run_profile_deployment() -> None:

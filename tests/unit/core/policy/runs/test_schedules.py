@@ -11,17 +11,19 @@ from hypothesis import strategies as st
 from oah.adapters.cron.times import CronSimTimes
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.schedule import Overlap
-from oah.core.policy.runs.schedules import FiringPlan, Rules, View, plan_firing
+from oah.core.policy.runs.schedules import FiringPlan, ScheduleRules, ScheduleView, plan_firing
 from oah.errors import InvalidRequest
 
 DUE = datetime(2030, 1, 1, tzinfo=UTC)
-RULES = Rules(timedelta(seconds=60))
+RULES = ScheduleRules(timedelta(seconds=60))
 TIMES = CronSimTimes()
 
 
-def view(late: float, behind: float = 0, overlap: Overlap = Overlap.SKIP, previous: RunStatus | None = None) -> View:
+def view(
+    late: float, behind: float = 0, overlap: Overlap = Overlap.SKIP, previous: RunStatus | None = None
+) -> ScheduleView:
     latest = DUE + timedelta(seconds=behind)
-    return View(DUE, latest, latest + timedelta(seconds=late), overlap, previous)
+    return ScheduleView(DUE, latest, latest + timedelta(seconds=late), overlap, previous)
 
 
 @pytest.mark.parametrize(
@@ -40,7 +42,7 @@ def view(late: float, behind: float = 0, overlap: Overlap = Overlap.SKIP, previo
         (view(61, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.RUNNING), FiringPlan(missed=DUE)),
     ],
 )
-def test_plan_follows_lateness_and_overlap_policy(given_view: View, wanted: FiringPlan) -> None:
+def test_plan_follows_lateness_and_overlap_policy(given_view: ScheduleView, wanted: FiringPlan) -> None:
     assert plan_firing(given_view, RULES) == wanted
 
 

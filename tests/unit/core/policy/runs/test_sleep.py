@@ -9,7 +9,7 @@ from oah.core.model.fleet.drain import AtDeadline
 from oah.core.model.runs.run import Step
 from oah.core.model.storage.checkpoint import Approval, Continuation
 from oah.core.policy.runs.continuation import write_notice
-from oah.core.policy.runs.sleep import Answer, View, find_answer, is_due
+from oah.core.policy.runs.sleep import Answer, SleepView, find_answer, is_due
 
 OPTIONS = [PermissionOption(kind, kind, "x") for kind in ("allow_once", "allow_always", "reject_once", "reject_always")]
 COMMAND = {"toolCallId": "1", "kind": "execute", "rawInput": {"command": "make", "description": "build"}}
@@ -32,7 +32,8 @@ PATCH = {"toolCallId": "1", "kind": "edit", "content": [{"type": "diff", "path":
 )
 def test_run_falls_asleep_after_its_delay_unless_sleeping_is_off(view, due_after):
     views = {
-        wait: View(**{"waited": timedelta(seconds=wait), "portable": True, **view}) for wait in (1, 2, 9, 10, 599, 600)
+        wait: SleepView(**{"waited": timedelta(seconds=wait), "portable": True, **view})
+        for wait in (1, 2, 9, 10, 599, 600)
     }
     assert next((wait for wait, each in views.items() if is_due(each, timedelta(minutes=10))), None) == due_after
     assert not is_due(views[600], timedelta(0))

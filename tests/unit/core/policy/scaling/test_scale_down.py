@@ -11,10 +11,17 @@ import pytest
 from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.model.ids import WorkerId
 from oah.core.model.scaling.scale_down import PendingRemoval
-from oah.core.policy.scaling.scale_down import Member, Rules, can_remove, count_kept, list_spent, rank_for_removal
+from oah.core.policy.scaling.scale_down import (
+    Member,
+    ScaleDownRules,
+    can_remove,
+    count_kept,
+    list_spent,
+    rank_for_removal,
+)
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
-RULES = Rules(missing=timedelta(seconds=60), patience=timedelta(seconds=30))
+RULES = ScaleDownRules(missing=timedelta(seconds=60), patience=timedelta(seconds=30))
 LONG = timedelta(hours=1)
 
 

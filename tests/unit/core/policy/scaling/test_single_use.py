@@ -10,7 +10,7 @@ from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.scaling import sizing
 from oah.core.policy.scaling.single_use import adapt_scaling, prefer_begun_work
 
-RULES = sizing.Rules(minimum=0, maximum=2)
+RULES = sizing.SizingRules(minimum=0, maximum=2)
 
 
 def adapt(uses, *, begun_ready=0, **signals):

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from oah.core.policy.scaling.sizing import Decision, History, Reason, Rules, Signals, decide
+from oah.core.policy.scaling.sizing import Decision, History, Reason, Signals, SizingRules, decide
 from tests.support.examples import examples
 
 SECOND = timedelta(seconds=1)
@@ -30,7 +30,7 @@ signals = st.builds(
     sure=st.booleans(),
 )
 rules = st.builds(
-    lambda minimum, more, **rest: Rules(minimum=minimum, maximum=minimum + more, **rest),
+    lambda minimum, more, **rest: SizingRules(minimum=minimum, maximum=minimum + more, **rest),
     st.integers(0, 20),
     st.integers(0, 30),
     per_unit=st.integers(1, 8),
@@ -53,21 +53,23 @@ histories = st.builds(
     started=st.booleans(),
 )
 STARTED = History(started=True)
-CALM = Rules(minimum=0, maximum=100, up_window=2, down_window=3)
+CALM = SizingRules(minimum=0, maximum=100, up_window=2, down_window=3)
 
 
-def make_decision(seen: Signals, given_rules: Rules = CALM, *, current: int, history: History = STARTED) -> Decision:
+def make_decision(
+    seen: Signals, given_rules: SizingRules = CALM, *, current: int, history: History = STARTED
+) -> Decision:
     return decide(seen, given_rules, current=current, history=history, now=1_000.0)
 
 
-def suggested(seen: Signals, given_rules: Rules = CALM, *, current: int = 1) -> int:
+def suggested(seen: Signals, given_rules: SizingRules = CALM, *, current: int = 1) -> int:
     return make_decision(seen, given_rules, current=current).suggested
 
 
 class TestAlways:
     @given(signals, rules, st.integers(0, 150), histories, st.floats(0, 2_000))
     def test_decision_is_bounded_and_matches_reason(
-        self, seen: Signals, law: Rules, current: int, history: History, now: float
+        self, seen: Signals, law: SizingRules, current: int, history: History, now: float
     ) -> None:
         decision = decide(seen, law, current=current, history=history, now=now)
         assert law.minimum <= decision.suggested <= law.maximum
@@ -81,7 +83,7 @@ class TestAlways:
 
     @given(signals, rules, st.integers(0, 150), histories, st.floats(0, 2_000))
     def test_never_shrinks_on_unreliable_or_first_sample(
-        self, seen: Signals, law: Rules, current: int, history: History, now: float
+        self, seen: Signals, law: SizingRules, current: int, history: History, now: float
     ) -> None:
         blind = decide(replace(seen, sure=False), law, current=current, history=history, now=now)
         assert blind.desired >= current
@@ -90,7 +92,7 @@ class TestAlways:
 
     @given(signals, rules, st.integers(0, 150), histories, st.integers(0, 50), st.integers(0, 50), st.booleans())
     def test_size_is_monotonic_in_load(
-        self, seen: Signals, law: Rules, current: int, history: History, more: int, older: int, notified: bool
+        self, seen: Signals, law: SizingRules, current: int, history: History, more: int, older: int, notified: bool
     ) -> None:
         worse = replace(
             seen,
@@ -105,14 +107,16 @@ class TestAlways:
         assert less.desired <= much.desired
 
     @given(signals, rules, st.integers(1, 20), histories)
-    def test_never_scales_to_zero_with_work(self, seen: Signals, law: Rules, current: int, history: History) -> None:
+    def test_never_scales_to_zero_with_work(
+        self, seen: Signals, law: SizingRules, current: int, history: History
+    ) -> None:
         decision = decide(seen, law, current=current, history=history, now=1_000.0)
         if decision.desired == 0 and law.maximum > 0:
             assert not (seen.ready or seen.running or seen.waiting or seen.subagent_ready)
 
     @examples(60)
     @given(st.integers(0, 200), rules, st.integers(0, 30))
-    def test_constant_load_converges_and_stays(self, load: int, law: Rules, current: int) -> None:
+    def test_constant_load_converges_and_stays(self, load: int, law: SizingRules, current: int) -> None:
         """Excess runs keep ageing in the queue. The size must converge from any starting value."""
         history, sizes = History(), list[int]()
         for step in range(300):
@@ -195,7 +199,7 @@ class TestPressures:
         }
 
 
-def series(law: Rules, loads: list[int], *, current: int, tick: float = 1.0) -> list[tuple[int, str]]:
+def series(law: SizingRules, loads: list[int], *, current: int, tick: float = 1.0) -> list[tuple[int, str]]:
     """Return (size, reason) per sample, applying each decision before the next."""
     history, found = STARTED, []
     for step, load in enumerate(loads):

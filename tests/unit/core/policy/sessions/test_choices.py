@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from oah.core.model.sessions.user_configuration import OwnPermissions
-from oah.core.policy.runs.auto_answer import Action, Rule, Rules
+from oah.core.policy.runs.auto_answer import Action, AnswerRules, Rule
 from oah.core.policy.sessions.agent_choice import choose_agent, list_awaited
 from oah.core.policy.sessions.agent_options import child_permissions, requested_options, require_support
 from oah.core.policy.sessions.exec_pools import RANDOM_BYTES, is_exec_pool, name_exec_pool
@@ -74,11 +74,11 @@ def test_own_settings_decide_only_for_the_users_run_at_the_stored_level(actor, o
 @pytest.mark.parametrize(
     ("rules", "runs_as_user", "unsettled", "obstacle"),
     [
-        (Rules(workspace=(Rule(Action.ALLOW, "a"),)), True, 0, None),
-        (Rules(), False, 0, "clean environment"),
-        (Rules(workspace=(Rule(Action.DENY, "a"),)), True, 0, "deny rules"),
-        (Rules(profile=(Rule(Action.DENY, "a"),)), True, 0, "deny rules"),
-        (Rules(), True, 1, "messages"),
+        (AnswerRules(workspace=(Rule(Action.ALLOW, "a"),)), True, 0, None),
+        (AnswerRules(), False, 0, "clean environment"),
+        (AnswerRules(workspace=(Rule(Action.DENY, "a"),)), True, 0, "deny rules"),
+        (AnswerRules(profile=(Rule(Action.DENY, "a"),)), True, 0, "deny rules"),
+        (AnswerRules(), True, 1, "messages"),
     ],
 )
 def test_obstacles_to_own_settings(rules, runs_as_user, unsettled, obstacle):

@@ -9,11 +9,11 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fields import SETTINGS
 from oah.core.model.runs.run import RunError
 from oah.core.model.sessions.session import Session, SessionState
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.sessions.keys import EXCESS_RIGHTS, advise_rewind, explain_excess_rights
 from oah.core.specs.session import SessionSpec
 
-RULES = Rules(default_permissions={"coder": "ask"})
+RULES = AdmissionRules(default_permissions={"coder": "ask"})
 SESSION = Session("ses_1", "default", Lane("default", "coder"), SessionState.OPEN, datetime(2026, 1, 1, tzinfo=UTC))
 NARROW_AND_WIDE = [
     ("permissions", "read_only", "all"),

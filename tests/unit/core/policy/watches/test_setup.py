@@ -8,13 +8,13 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.providers.provider_rules import ProviderKind, ProviderRules
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.options import AUTOMATIC_REVIEW
-from oah.core.policy.access.admission import Rules
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.watches.setup import describe_withheld, is_signed, list_risks, require_model, restrict_to_review
 from oah.errors import InvalidRequest
 from tests.support.samples.watch_views import NOW
 
 CLOUD = ProviderKind(name="cloud", selector="USE_CLOUD", credentials=("CLOUD_KEY",))
-RULES = Rules(
+RULES = AdmissionRules(
     agent_options={
         "coder": frozenset({"permissions=all", "project_config"}),
         "simple": frozenset(),

@@ -15,8 +15,8 @@ from oah.core.policy.webhooks.delivery import (
     AbandonDelivery,
     Delivered,
     DeliveryDecision,
+    DeliveryRules,
     RetryDelivery,
-    Rules,
     compute_endpoint_backoff,
     evaluate_delivery,
     is_webhook_event,
@@ -24,7 +24,7 @@ from oah.core.policy.webhooks.delivery import (
 )
 from oah.errors import InvalidRequest
 
-RULES = Rules()
+RULES = DeliveryRules()
 
 
 def verdict(status: int | None, tries: int = 1, *, testing: bool = False, **more: object) -> DeliveryDecision:
@@ -105,5 +105,5 @@ def test_unknown_event_is_refused_with_the_known_ones() -> None:
 
 
 def test_redirect_is_not_a_delivery() -> None:
-    decision = evaluate_delivery(300, tries=1, testing=False, retry_after=None, chance=0, rules=Rules())
-    assert decision == RetryDelivery(Rules().first)
+    decision = evaluate_delivery(300, tries=1, testing=False, retry_after=None, chance=0, rules=DeliveryRules())
+    assert decision == RetryDelivery(DeliveryRules().first)

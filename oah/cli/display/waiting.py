@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.connection import is_inside_run
-from oah.cli.output import format_cell
+from oah.cli.display.output import format_cell
+from oah.cli.server_access.connection import is_inside_run
 from oah.errors import OahError
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ import os
 
 import click
 
-from oah.cli.arguments import read_file
+from oah.cli.parsing.arguments import read_file
 from oah.errors import InvalidRequest
 
 

@@ -12,8 +12,8 @@ from starlette.responses import Response
 from oah.api.auth import Caller, needs_scope
 from oah.api.dependencies.run_selection import RequeueFilterBody, warn_of_unknown_names
 from oah.api.openapi.responses import returns
-from oah.api.routes.jobs import job_document
-from oah.api.routes.sessions import build_fork
+from oah.api.routes.failures.jobs import job_document
+from oah.api.routes.work.sessions import build_fork
 from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response, receipt_document, run_document
 from oah.api.state import ApiState, ApiStateDep

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from oah.adapters.git.worktree import BRANCH
-from oah.cli.local_checkout import is_applied, run_git
+from oah.cli.repositories.local_checkout import is_applied, run_git
 from oah.core.parsing.patch import split_patch
 from oah.errors import Conflict
 

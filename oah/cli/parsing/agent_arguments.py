@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from oah.cli.arguments import Parsed
+from oah.cli.parsing.arguments import Parsed
 from oah.core.options import MAX_ATTACHMENT_BYTES, Attachment
 from oah.core.parsing.text import decode_text
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.output import Column, format_cell, print_table, short_id
+from oah.cli.display.output import Column, format_cell, print_table, short_id
 
 if TYPE_CHECKING:
     from oah.core import documents

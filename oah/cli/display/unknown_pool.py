@@ -9,7 +9,7 @@ import click
 from oah.errors import NotFound, OahError
 
 if TYPE_CHECKING:
-    from oah.cli.connection import Connection
+    from oah.cli.server_access.connection import Connection
 
 
 def warn_about_unknown_pool(connection: Connection, pool: str | None) -> None:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 import click
 from click.shell_completion import CompletionItem
 
-from oah.cli.arguments import IDENTIFIER, Parsed, parse_identifier
-from oah.cli.connection import load_client_settings, resolve_api_key
+from oah.cli.parsing.arguments import IDENTIFIER, Parsed, parse_identifier
+from oah.cli.server_access.connection import load_client_settings, resolve_api_key
 from oah.errors import OahError
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from oah.cli.output import write_text
-from oah.cli.waiting import report_waiting
+from oah.cli.display.output import write_text
+from oah.cli.display.waiting import report_waiting
 from oah.client import Client
 from oah.core import documents
 from oah.core.model.repositories.repository import GitRepository

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.confirmation import discard_typed_input
-from oah.cli.connection import Connection
-from oah.cli.interrupted_tasks import list_tasks
-from oah.cli.output import format_cell, short_id
-from oah.cli.task_table import print_tasks
+from oah.cli.display.confirmation import discard_typed_input
+from oah.cli.display.output import format_cell, short_id
+from oah.cli.server_access.connection import Connection
+from oah.cli.tasks.interrupted_tasks import list_tasks
+from oah.cli.tasks.task_table import print_tasks
 
 if TYPE_CHECKING:
     from oah.core import documents

@@ -7,8 +7,8 @@ from typing import Any, TypeVar
 
 import click
 
-from oah.cli.arguments import search_option, selection_options, workspace_option
-from oah.cli.spec_options import CLASSES
+from oah.cli.parsing.arguments import search_option, selection_options, workspace_option
+from oah.cli.parsing.spec_options import CLASSES
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 _RECOVERY_STATES = ("requeued", "failed", "quarantined")

@@ -9,7 +9,7 @@ from starlette.responses import Response
 from oah.api.auth import Caller, needs_scope
 from oah.api.dependencies.holds import HeldForgeCall
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.routes.repositories import Name
+from oah.api.routes.forges.repositories import Name
 from oah.api.schemas.requests import Filter
 from oah.api.schemas.responses import format_timestamp, json_response, page_response, receipt_document
 from oah.api.state import ApiState, ApiStateDep

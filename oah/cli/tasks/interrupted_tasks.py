@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from oah.cli.connection import Connection
+from oah.cli.server_access.connection import Connection
 
 if TYPE_CHECKING:
     from oah.client import Client

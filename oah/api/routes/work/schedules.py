@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.routes.changes import build_submitter
+from oah.api.routes.forges.changes import build_submitter
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_response, offset_page, page_response
 from oah.api.state import ApiState, ApiStateDep

@@ -9,8 +9,8 @@ from typing import Any
 
 import click
 
-from oah.cli.agent_arguments import ATTACHMENT, JSON_DOCUMENT, unwrap_mcp_servers
-from oah.cli.arguments import DIRECTORY, DURATION, FUTURE_TIME, IDENTIFIER, PAIR, SECRET, WORKTREE, Parsed
+from oah.cli.parsing.agent_arguments import ATTACHMENT, JSON_DOCUMENT, unwrap_mcp_servers
+from oah.cli.parsing.arguments import DIRECTORY, DURATION, FUTURE_TIME, IDENTIFIER, PAIR, SECRET, WORKTREE, Parsed
 from oah.core.parsing.git_url import name_or_url, parse_git_url
 from oah.core.parsing.values import parse_size
 

@@ -1,0 +1,1 @@
+"""Routes for workspaces, keys, logins, secrets and budgets."""

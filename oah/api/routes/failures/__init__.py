@@ -1,0 +1,1 @@
+"""Routes for problems, dead letters, requeues and maintenance jobs."""

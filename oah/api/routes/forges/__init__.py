@@ -1,0 +1,1 @@
+"""Routes for git repositories, their watches and named changes."""

@@ -1,0 +1,1 @@
+"""Routes for mailboxes, messages to agents, webhooks and the event bus."""

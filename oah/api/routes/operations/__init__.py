@@ -1,0 +1,1 @@
+"""Routes that monitor and control workers, pools and queues."""

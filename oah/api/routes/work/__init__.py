@@ -1,0 +1,1 @@
+"""Routes that start sessions and runs, follow them and read their results."""

@@ -1,0 +1,1 @@
+"""Print results, notices and warnings, and ask the user for confirmation."""

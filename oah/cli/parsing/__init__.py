@@ -1,0 +1,1 @@
+"""Parse command lines: shared options, parameter types, help and shell completion."""
