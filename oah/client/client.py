@@ -54,7 +54,7 @@ from oah.client.workers import WorkerCalls
 from oah.core import documents
 from oah.core.documents.events import AnyEvent
 from oah.core.options import RunOptions, SessionOptions
-from oah.errors import InvalidRequest, NotFound, OahError, RunFailed, Unavailable
+from oah.errors import InvalidRequest, LimitReached, NotFound, OahError, OverAllowance, RunFailed, Unavailable
 
 __all__ = ["Client", "Event", "SubmitItem", "TERMINAL"]
 
@@ -449,12 +449,16 @@ class Client(
         deadline = _compute_deadline(timeout)
         poll = _LONG_POLL_SECONDS if deadline is None else min(_LONG_POLL_SECONDS, max(deadline - time.monotonic(), 0))
         path = f"/v1/runs/{quote_id(run_id)}"
-        run = self._fetch(documents.RunDetail, "GET", path, params={"wait_seconds": poll}, patience=poll)
+        run = None
+        with _ignoring_full_api():
+            run = self._fetch(documents.RunDetail, "GET", path, params={"wait_seconds": poll}, patience=poll)
+        run = run or self.run(run_id)
         last = None
         with waiting_for(run["id"], deadline):
             while run["status"] not in TERMINAL:
-                for frame in self._follow(run, last, deadline):
-                    last = decode_event(frame).number
+                with _ignoring_full_api():
+                    for frame in self._follow(run, last, deadline):
+                        last = decode_event(frame).number
                 run = self.run(run)
         return run
 
@@ -720,6 +724,16 @@ def pop_session_arguments(arguments: dict[str, Any]) -> dict[str, Any]:
 def new_idempotency_key() -> str:
     """Generate a random idempotency key."""
     return os.urandom(16).hex()
+
+
+@contextmanager
+def _ignoring_full_api() -> Iterator[None]:
+    """Leave the block if the API keeps refusing to hold a request open. The caller then polls, which is not refused."""
+    try:
+        yield
+    except LimitReached as refusal:
+        if refusal.code != OverAllowance.code:
+            raise
 
 
 def _compute_deadline(timeout: timedelta | float | None) -> float | None:

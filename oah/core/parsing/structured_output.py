@@ -33,6 +33,8 @@ def compile_schema(schema: dict[str, Any], *, validate_formats: bool | None = No
         )
     except (ValueError, jsonschema_rs.ReferencingError) as error:
         reason = str(error).partition("\n")[0][:_MAX_ERROR_CHARACTERS]
+        if path := "/".join(map(str, getattr(error, "instance_path", ()))):
+            reason = f"at /{path[-_MAX_ERROR_CHARACTERS:]}: {reason}"
         raise ValueError(f"not a valid JSON Schema: {reason}") from None
 
 

@@ -11,6 +11,7 @@ from anyio.to_thread import current_default_thread_limiter
 from sqlalchemy import Engine, event
 
 from oah.api.allowance import LISTS_PER_WORKSPACE
+from oah.client.patience import OUTAGE_SECONDS
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import SessionId
 from oah.core.policy.access.allowance import REQUEST_THREADS, Hold
@@ -131,6 +132,18 @@ def test_sdk_repeats_a_refused_request_after_retry_after(api, full, call, monkey
     )
     call(client, run)
     assert len(pauses) == 1 and pauses[0] >= 2
+
+
+def test_wait_outlasts_any_number_of_refusals(api, full, monkeypatch):
+    def sleep(_transport, seconds):
+        pauses.append(seconds)
+        if sum(pauses) > 2 * OUTAGE_SECONDS and client.run(run)["status"] == "queued":
+            api.work(run["session_id"])
+
+    client, pauses = api.client("runner"), []
+    run = client.submit(client.create_session("shell")["id"], "x")
+    monkeypatch.setattr("oah.client.transport.Transport.sleep", sleep)
+    assert client.wait(run)["status"] == "completed"
 
 
 def test_readiness_needs_no_request_thread(api):

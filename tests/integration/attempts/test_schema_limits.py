@@ -64,6 +64,12 @@ def test_invalid_schema_is_an_invalid_field(site, schema):
     assert response.json()["detail"].startswith("body.output_schema: not a valid JSON Schema")
 
 
+def test_invalid_schema_names_its_place(site):
+    site.open_session()
+    with pytest.raises(InvalidRequest, match="at /properties/a/required: true is not"):
+        site.client.submit(site.session, "x", output_schema={"properties": {"a": {"required": True}}})
+
+
 def test_memory_is_limited(schemas, monkeypatch):
     monkeypatch.setattr(evaluator, "MEMORY_BYTES", 160 * 2**20)
     monkeypatch.setattr(evaluator, "COMPILE_CPU_SECONDS", 100)
