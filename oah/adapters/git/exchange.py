@@ -190,16 +190,20 @@ class GitExchange:
                 for files in (applied.kept, allowed)
             )
             touched = staging.merge(base, version, labels=("yours", child.name))
-        marked = {each.path for each in allowed if f"\n+{name_marker(LEAD)}".encode() in each.text}
-        conflicts = [each.path for each in touched if each.has_conflict or each.path in marked]
-        merged = [each.path for each in touched if each.path not in conflicts]
-        earlier = applied.record
-        if is_same := bool(earlier) and earlier.get("digest") == change.digest:
-            conflicts += [each for each in earlier.get("conflicts", []) if each not in (*merged, *conflicts)]
+            inherited = {each.path for each in allowed if f"\n+{name_marker(LEAD)}".encode() in each.text}
+            conflicts = [each.path for each in touched if each.has_conflict or each.path in inherited]
+            merged = [each.path for each in touched if each.path not in conflicts]
+            earlier = applied.record
+            if is_same := bool(earlier) and earlier.get("digest") == change.digest:
+                conflicts += [each for each in earlier.get("conflicts", []) if each not in (*merged, *conflicts)]
+            marked = _find_markers(staging, child, conflicts)
+        # A conflict without markers stays listed, because nothing shows that the lead has resolved it.
+        resolved = set(earlier.get("marked", ())).difference(marked, (each.path for each in touched))
+        conflicts = [each for each in conflicts if each not in resolved]
         withheld = [each.path for each in parts if each not in allowed]
         before = {**earlier.get("before", {}), **{each.path: each.old for each in touched}}
         record: dict[str, Any] = {"digest": change.digest, "base": applied.start, "blob": change.blob, "before": before}
-        record |= {"conflicts": conflicts, "withheld": withheld}
+        record |= {"conflicts": conflicts, "marked": marked, "withheld": withheld}
         self._locate_record(child.session.id).replace(json.dumps(record).encode() + b"\n")
         is_repeat = is_same and not touched
         return Merge(
@@ -222,10 +226,8 @@ class GitExchange:
         conflicts = self._read_record(child, of_any_base=True)[0].get("conflicts")
         if not (conflicts and isinstance(conflicts, list) and find_top(self._session, self._place)):
             return []
-        markers = f"^({name_marker(child.name)}|{name_marker(LEAD)})"
         with self._open() as staging:
-            search = ("--literal-pathspecs", "grep", "--no-index", "-lzE", markers, "--", *map(str, conflicts))
-            return staging.list_paths("g", *search, tolerate=(1,))
+            return _find_markers(staging, child, conflicts)
 
     def forget_applied(self, child: SessionId) -> None:
         """See `FileExchange`."""
@@ -292,3 +294,12 @@ class GitExchange:
             return {}, b""
         is_current = of_any_base or workplace.is_base(child, record.get("base"))
         return (record, patch) if is_current and re.fullmatch(r"\w*", str(record.get("digest") or "")) else ({}, b"")
+
+
+def _find_markers(staging: Staging, child: Child, paths: Sequence[object]) -> list[str]:
+    """Return those of the lead's files that have the markers of a conflict with this child."""
+    if not paths:
+        return []
+    markers = f"^({name_marker(child.name)}|{name_marker(LEAD)})"
+    search = ("--literal-pathspecs", "grep", "--no-index", "-lzE", markers, "--", *map(str, paths))
+    return staging.list_paths("g", *search, tolerate=(1,))

@@ -250,7 +250,7 @@ def test_ignored_files_reach_the_child_but_not_the_blob_store(site):
     lead.shell("echo '*.env' > .gitignore; echo secret > my.env")
     child = lead.delegate()
     child.end(script="grep -q secret my.env; touch LICENSE a.lock free report.env")
-    assert "git ignores these new files of the child" in lead("wait")
+    assert "git ignores these files that the child wrote" in lead("wait")
     assert site.client.session_diff_base("ses_2").startswith(b"PACK")
     with OahClient(site.command_env["OAH_API_URL"], site.client.create_key("r", scopes=["read"])["secret"]) as reader:
         for session, error in (("ses_2", Forbidden), (site.session, NotFound)):

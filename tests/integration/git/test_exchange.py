@@ -11,6 +11,8 @@ import pytest
 from oah.adapters.homes.ignored_files import copy_ignored
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.cli.repositories.local_checkout import apply_patch
+from oah.core.model.sessions.delegation import Delivery
+from oah.core.policy.delegation.texts import brief_child
 from oah.core.policy.delegation.workplace import find_base
 from tests.support.harnesses.file_exchange import Pair
 from tests.support.samples.git_repos import create_repository, git
@@ -94,6 +96,20 @@ def test_conflict_that_the_lead_takes_back_goes_to_the_child(pair):
     pair.lead.shell("git checkout -q a")
     assert pair.task().marked == ["a"]
     assert (pair.apply()["conflicts"], pair.exchange.list_unresolved(pair.child)) == (["a"], ["a"])
+
+
+def test_repeat_names_only_the_conflicts_that_may_remain(pair):
+    pair.task("sed -i '1c theirs' a; echo theirs >> b")
+    pair.lead.shell("sed -i '1c ours' a; rm b")
+    assert pair.apply()["conflicts"] == pair.apply()["conflicts"] == ["a", "b"]
+    pair.lead.shell("sed -i '/^[<=>|]\\{7\\}/d' a")
+    assert pair.apply()["conflicts"] == pair.apply()["conflicts"] == ["b"]
+
+
+def test_child_learns_where_its_lead_works(pair):
+    pair.task()
+    files = {**pair.delegated["files"], "directory": "src"}
+    assert "run `cd /kid/src` first" in brief_child("kid", files, Delivery(is_first=True), [], cwd="/kid")
 
 
 def test_edit_in_the_place_of_a_reverted_change_conflicts_with_it(pair):

@@ -11,6 +11,7 @@ import click
 
 from oah.cli.commands.start.run_follower import ChildFollower, RunFollower
 from oah.cli.commands.work.usage import describe_usage
+from oah.cli.display.output import format_cell
 from oah.errors import Unavailable
 from oah.runtime.threads import start_thread
 
@@ -58,6 +59,11 @@ class LeadFollower:
             if own := [run for run in runs if run["session_id"] == child["session_id"]]:
                 facts = (own[-1]["status"], _describe_total(own))
                 click.echo(f"[{child['name']}] {child['agent']}: {'; '.join(filter(None, facts))}", err=True)
+                warnings = dict.fromkeys(
+                    each for run in own for each in run["warnings"] if each not in lead["warnings"]
+                )
+                for warning in warnings:
+                    click.echo(f"[{child['name']}] warning: {format_cell(warning)}", err=True)
         if total := _describe_total([lead, *runs]):
             click.echo(f"the lead and its children: {total}", err=True)
 

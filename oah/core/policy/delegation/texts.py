@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 from oah.core.model.runs.error_owners import Owner, get_fault
@@ -133,7 +134,10 @@ def describe_merge(name: str, merge: Merge) -> str:
         )
     if merge["withheld"]:
         paths = _list_paths(merge["withheld"])
-        lines.append(f"Withheld, as submodules or as files that you may not change without the user's consent: {paths}")
+        lines.append(
+            "Withheld, as submodules, as files outside your directory, or as files that you may not change without "
+            f"the user's consent (from the repository's top): {paths}"
+        )
     lines += _describe_reworked(merge.get("reworked", ()))
     return "\n".join(lines) or f"Your files already have the change of {name}."
 
@@ -182,11 +186,14 @@ def brief_child(name: str, files: SharedFiles, delivery: Delivery, gaps: Sequenc
     lines = ["Your directory now has the lead's current commit and files, plus your own unapplied work, uncommitted."]
     if delivery.is_first:
         source = files.get("source")
-        place = f"replaces the lead's {source}. Read and write no file there" if source else "is your own clone"
+        place = f"replaces the lead's {source}. Do not use that path" if source else "is your own clone"
         lines = [
             f"Your directory {cwd} {place}. HEAD is the lead's commit, and `git status` shows its uncommitted work.",
             "The lead gets no file that git ignores, and no change inside a submodule.",
         ]
+    if directory := files.get("directory"):
+        start = shlex.quote(f"{cwd}/{directory}")
+        lines.append(f"The lead works in {directory}, where the task's paths start, so run `cd {start}` first.")
     if reworked := files.get("reworked", {}).get(name):
         lines.append(f"The lead has changed or removed some of your earlier lines in: {_list_paths(reworked)}.")
     return " ".join(["[OAH]", *lines, *(f"Note: {each}." for each in gaps)])
@@ -194,7 +201,10 @@ def brief_child(name: str, files: SharedFiles, delivery: Delivery, gaps: Sequenc
 
 def describe_left_behind(paths: Sequence[str], cwd: str) -> str:
     """Name the files of a child that `apply` cannot bring."""
-    return f"git ignores these new files of the child, so they stay in {cwd}: {_list_paths(paths)}"
+    return (
+        f"git ignores these files that the child wrote, so they stay in {cwd}: {_list_paths(paths)}. "
+        "The lead cannot read them there, but can ask the child to quote or move them"
+    )
 
 
 def _describe_change(change: DiffSummary) -> str:
