@@ -627,7 +627,7 @@ PAUSE = {"kind": "pool", "name": "gpu", "reason": "night", "by": "key:1", "at": 
 def test_pause_and_resume_print_their_scope(call: Oah) -> None:
     result, api = call("pause", "pool", "gpu", "--reason", "night", routes={"POST /v1/pauses": (201, PAUSE)})
     assert (result.exit_code, result.stdout) == (0, "pool gpu paused\n")
-    assert api.body() == {"kind": "pool", "name": "gpu", "reason": "night"}
+    assert api.body(0) == {"kind": "pool", "name": "gpu", "reason": "night"}
     was = {"kind": "all", "name": None, "was_paused": False}
     result, api = call("resume", "all", routes={"POST /v1/pauses/resume": was})
     assert (result.exit_code, result.stdout) == (0, "all was not paused\n")
