@@ -449,16 +449,19 @@ class Client(
         deadline = _compute_deadline(timeout)
         poll = _LONG_POLL_SECONDS if deadline is None else min(_LONG_POLL_SECONDS, max(deadline - time.monotonic(), 0))
         path = f"/v1/runs/{quote_id(run_id)}"
-        run = None
-        with _ignoring_full_api():
+        try:
             run = self._fetch(documents.RunDetail, "GET", path, params={"wait_seconds": poll}, patience=poll)
-        run = run or self.run(run_id)
+        except LimitReached as refusal:
+            _require_full_api(refusal)
+            run = self.run(run_id)
         last = None
         with waiting_for(run["id"], deadline):
             while run["status"] not in TERMINAL:
-                with _ignoring_full_api():
+                try:
                     for frame in self._follow(run, last, deadline):
                         last = decode_event(frame).number
+                except LimitReached as refusal:
+                    _require_full_api(refusal)
                 run = self.run(run)
         return run
 
@@ -726,14 +729,10 @@ def new_idempotency_key() -> str:
     return os.urandom(16).hex()
 
 
-@contextmanager
-def _ignoring_full_api() -> Iterator[None]:
-    """Leave the block if the API keeps refusing to hold a request open. The caller then polls, which is not refused."""
-    try:
-        yield
-    except LimitReached as refusal:
-        if refusal.code != OverAllowance.code:
-            raise
+def _require_full_api(refusal: LimitReached) -> None:
+    """Raise the refusal unless the API merely holds too many requests open. A plain poll then still works."""
+    if refusal.code != OverAllowance.code:
+        raise refusal
 
 
 def _compute_deadline(timeout: timedelta | float | None) -> float | None:
