@@ -19,7 +19,7 @@ from oah.errors import Unavailable
 from oah.ports.store.runs.results import AgentStep
 from oah.ports.store.types import Settlement
 from oah.ports.telemetry import NullTelemetry
-from oah.worker.dispatch.step_recorder import StepRecorder
+from oah.worker.dispatch.activity_recorder import ActivityRecorder
 from tests.support.mocks.worker_doubles import Scripted, fence
 
 
@@ -91,7 +91,7 @@ def test_long_step_data_is_shortened_and_marked():
 
 def test_steps_survive_a_database_outage_in_order():
     store = Scripted(record=[Unavailable("down"), {}])
-    recorder = StepRecorder(store, NullTelemetry())
+    recorder = ActivityRecorder(store, NullTelemetry())
     steps = [AgentStep(fence(), StepReport(str(number), StepKind.TOOL)) for number in range(150)]
     for step in steps:
         recorder.queue(step)

@@ -202,10 +202,6 @@ class AttemptStore(Protocol):
         """Delete the owner rows of sessions whose warm agent has exited and left no processes."""
         ...
 
-    def append_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
-        """Append `run.output` events. Return each event's number, or None where fenced out."""
-        ...
-
     def mark(
         self, worker_id: WorkerId, table: Sequence[tuple[SessionId, ClaimToken]], *, timeout: timedelta
     ) -> MarkReply:

@@ -15,7 +15,7 @@ from oah.core.model.sessions.session import HoldReason
 from oah.errors import Backpressure, InDoubt, RequestError, Unavailable
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker, EnqueueRequest, FreeRequest, TargetPlacement
-from oah.ports.store.protocol import DeferredRun, OutputChunk, RunFence, RunTransitionResult, Settlement, Store
+from oah.ports.store.protocol import DeferredRun, RunFence, RunTransitionResult, Settlement, Store
 from oah.ports.store.runs.questions import NewQuestion, RecordedQuestion
 from oah.ports.telemetry import Telemetry
 from oah.services.dispatch.placement import SessionPlacement
@@ -129,14 +129,6 @@ class SettleRuns:
             return self.store.questions.record_questions(questions)
         except InDoubt:
             return self.store.questions.record_questions(questions)
-
-    def record_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
-        """Append `run.output` events and count the writes that the fence rejects."""
-        numbers = _isolate_rejections(chunks, self.store.attempts.append_output, lambda *_: None)
-        for number in numbers:
-            if number is None:
-                self.telemetry.count("oah_writes_refused_total", write="event")
-        return numbers
 
     def place(self, ended: Sequence[SettledSession]) -> bool:
         """Free the sessions in Redis, and return whether any parked session already has more work.

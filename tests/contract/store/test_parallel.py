@@ -91,7 +91,7 @@ class RandomClient:
             self.store.runs.cancel(self.chance.choice(self.submitted), None, by="player")
 
     def output(self) -> None:
-        self.store.attempts.append_output([OutputChunk(fence, "out") for fence in self.fences.values()])
+        self.store.agent_steps.record([OutputChunk(fence, "out") for fence in self.fences.values()])
 
     def mark(self) -> None:
         table = [(session, fence.token) for session, fence in self.fences.items()]

@@ -126,7 +126,7 @@ def run_turns(driver, sessions):
     driver.behind.query("UPDATE sessions SET holds = '{}', held = 0")
 
     fences = [fence_of(each) for each in driver.try_start(*map(driver.claim, sessions))]
-    measure("text", store.attempts.append_output, [OutputChunk(fence, "text") for fence in fences])
+    measure("text", store.agent_steps.record, [OutputChunk(fence, "text") for fence in fences])
     measure("step start", store.agent_steps.record, report_steps("a", None))
     measure("step end", store.agent_steps.record, report_steps("a", StepOutcome.COMPLETED) + report_steps("b", None))
     measure("limits", store.usage.list_limits, fences[0].run_id, DEFAULT_WORKSPACE)

@@ -15,7 +15,7 @@ import pytest
 from psycopg import ClientCursor
 from sqlalchemy import create_engine, text
 
-from oah.adapters.sql.db.statements import OutputRow, RunRow, SettleRow
+from oah.adapters.sql.db.statements import RunRow, SettleRow
 from oah.adapters.sql.monitoring import stats as counts
 from oah.adapters.sql.monitoring import wait_reasons as waits
 from oah.adapters.sql.postgres import connections, execution, submit
@@ -48,7 +48,6 @@ def hot(sessions: list[str], runs: list[str]) -> dict[str, tuple[str, dict[str, 
     fenced = {"session_id": sessions, "run_id": runs, "attempt": [1] * n, "token": ["t"] * n, "part": 0}
     settle = {name: ["x"] * n for name in SettleRow._fields} | fenced
     settle |= {"status": ["completed"] * n, "exit_code": [0] * n, "keep_owner": [False] * n, "data": ["{}"] * n}
-    output = {name: ["{}"] * n for name in OutputRow._fields} | fenced
     new = {name: [None] * n for name in RunRow._fields}
     new |= {"id": [f"new-{s}" for s in sessions], "session_id": sessions, "workspace_id": ["default"] * n}
     new |= {"position": [10**6] * n, "number": [10**6] * n, "run_class": ["interactive"] * n, "class_rank": [0] * n}
@@ -59,7 +58,6 @@ def hot(sessions: list[str], runs: list[str]) -> dict[str, tuple[str, dict[str, 
         "start": (execution.START, start),
         "not_started": (execution.NOT_STARTED, {"sessions": sessions}),
         "settle": (execution.SETTLE, settle),
-        "output": (execution.OUTPUT, output),
         "look": (execution.QUEUE_STATE, {"sessions": sessions}),
         "heard": (execution.MARK_ENQUEUED, {"runs": runs, "epoch": EPOCH}),
         "active": (execution.ACTIVE_SESSIONS, {"sessions": sessions}),

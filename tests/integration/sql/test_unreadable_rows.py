@@ -10,7 +10,7 @@ from oah.cli.doctor.servers import check_database_server
 from oah.core.model.dispatch.group import Group, GroupKind
 from oah.core.model.runs.run import Outcome, RunStatus
 from oah.errors import Conflict, InvalidRequest
-from oah.ports.store.protocol import NothingEligible, OutputChunk, RunFilter, Settlement
+from oah.ports.store.protocol import NothingEligible, RunFilter, Settlement
 from oah.ports.store.runs.questions import NewQuestion
 from oah.ports.telemetry import NullTelemetry
 from oah.services.dispatch.settle import SettleRuns
@@ -165,7 +165,6 @@ def test_outcome_that_the_database_rejects_fails_only_its_run(postgres_server, m
             driver.submit(driver.session(name), name)
             fences[text] = fence_of(driver.start(name))
         settle = SettleRuns(store, None, None, NullTelemetry())
-        assert settle.record_output([OutputChunk(fence, text) for text, fence in fences.items()]) == [None, 3]
         settle.commit([Settlement(fence, Outcome(RunStatus.COMPLETED, text)) for text, fence in fences.items()])
         assert (driver.run("bad").error.code, driver.run("good").result) == ("outcome_rejected", "é")
         assert "encoding" in [each.check for each in check_database_server(store.server_info())]

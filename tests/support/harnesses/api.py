@@ -128,8 +128,7 @@ class Deployment:
         return RunFence(run.session_id, run.id, run.attempt, run.claim_token)
 
     def output(self, started: StartedRun, text: str, *, hint: bool = True) -> int:
-        [number] = self.store.attempts.append_output([OutputChunk(self.fence(started), text)])
-        assert number is not None
+        [number] = self.store.agent_steps.record([OutputChunk(self.fence(started), text)]).values()
         if hint:
             self.broker.publish_event_hints([(started.run.session_id, number)])
         return int(number)

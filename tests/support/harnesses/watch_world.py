@@ -152,7 +152,7 @@ class WatchWorld:
                 reports = (replace(report, outcome=None), report)
                 self.store.agent_steps.record([AgentStep(fence, each) for each in reports])
             else:
-                self.store.attempts.append_output([OutputChunk(fence, part)])
+                self.store.agent_steps.record([OutputChunk(fence, part)])
 
     def finish(
         self, fence, pull=None, *, reply=None, error=None, status=None, files=1, warnings=(), source=None, **more

@@ -14,6 +14,7 @@ from oah.ports.broker.protocol import ClaimedSession, FreeRequest, FreeResult, T
 from oah.ports.store.protocol import OutputChunk, OwnerRow, RecoveryAction
 from oah.services.recovery.recover import RecoveryResult
 from oah.worker.context import WorkerContext
+from oah.worker.dispatch.activity_recorder import BATCH_SIZE
 from oah.worker.dispatch.settler import Settler
 from oah.worker.state.assignments import OrphanedAttempt
 from oah.worker.state.lease_table import LeaseTable
@@ -83,20 +84,20 @@ def test_sql_outage_spools_outcome_and_keeps_lease() -> None:
 
 
 def test_result_does_not_overtake_a_backlog_of_output() -> None:
-    store = ScriptedStore(append_output=[[None] * 64, [None] * 6], settle=[[settled()]])
+    store = ScriptedStore(record=[{}, {}], settle=[[settled()]])
     duty, _ = settler(context(store, broker(free=[[FreeResult(Placement.IDLE)]])))
-    for number in range(70):
+    for number in range(BATCH_SIZE + 1):
         duty.queue_output(OutputChunk(F, str(number)))
     duty.queue_results(finished(F))
     duty.step()
-    assert [name for name, _, _ in store.calls] == ["append_output", "append_output", "settle"]
+    assert [name for name, _, _ in store.calls] == ["record", "record", "settle"]
 
 
 def test_failed_output_write_does_not_lose_outcome() -> None:
     """Output is written first. While that fails, the outcome waits on disk."""
     clock = ManualClock()
     store = ScriptedStore(
-        append_output=[Unavailable("away"), Unavailable("away"), [7]],
+        record=[Unavailable("away"), Unavailable("away"), {F.session_id: 7}],
         settle=[lambda batch: [settled() for _ in batch]],
         resolve_in_doubt_settle=[[]],
     )
@@ -115,7 +116,7 @@ def test_failed_output_write_does_not_lose_outcome() -> None:
     assert duty.unsettled == 0 and len(table) == 0 and of.outcomes.rows == {}
     settled_fences = [each.fence for name, args, _ in store.calls if name == "settle" for each in args[0]]
     assert settled_fences == [F, other]
-    assert [name for name, _, _ in store.calls][-2:] == ["append_output", "settle"]
+    assert [name for name, _, _ in store.calls][-2:] == ["record", "settle"]
 
 
 def test_full_disk_keeps_outcome_in_memory() -> None:

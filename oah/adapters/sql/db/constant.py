@@ -18,7 +18,6 @@ from typing import Any
 
 from sqlalchemy import (
     JSON,
-    BindParameter,
     ClauseElement,
     ColumnElement,
     Delete,
@@ -37,6 +36,7 @@ from sqlalchemy.sql.compiler import SQLCompiler
 from sqlalchemy.types import TypeEngine
 
 from oah.adapters.sql.columns import now
+from oah.adapters.sql.db.text import is_storable
 
 CoreStatement = Select[*tuple[Any, ...]] | Insert | Update | Delete
 Values = Mapping[str, Any]
@@ -44,6 +44,7 @@ Rows = Callable[[], list[Any]]
 """Returns a statement's rows as named tuples. The call sends the statement if it is still held back."""
 
 _NOW = now()
+_COMPACT_JSON = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":"))
 
 
 class Statement:
@@ -74,6 +75,10 @@ class Statement:
     def combine(self, dialect: Dialect, batch: Sequence[Values]) -> Sequence[Values]:
         """Return the parameters of each execution for a batch of rows. By default, each row is one execution."""
         return batch
+
+    def encode_json(self, value: object) -> str:
+        """Serialize a JSON parameter as SQLAlchemy does."""
+        return json.dumps(value)
 
 
 class BulkInsert(Statement):
@@ -118,6 +123,11 @@ class BulkInsert(Statement):
         """Return one execution for PostgreSQL, and one for each row for SQLite."""
         return [{"batch": batch}] if batch and dialect.name == "postgresql" else batch
 
+    def encode_json(self, value: object) -> str:
+        """Serialize a JSON parameter without escaping Unicode. A SQL_ASCII database rejects such escapes."""
+        text = _COMPACT_JSON.encode(value)
+        return text if is_storable(text) else json.dumps(value)
+
 
 def build_upsert(dialect: str, table: Table) -> postgresql.Insert | sqlite.Insert:
     """Return an INSERT that supports ON CONFLICT in the dialect."""
@@ -127,7 +137,13 @@ def build_upsert(dialect: str, table: Table) -> postgresql.Insert | sqlite.Inser
 class CompiledStatement:
     """The text of a statement in one dialect, with the conversions of its parameters and rows."""
 
-    def __init__(self, statement: CoreStatement, dialect: Dialect, names: Sequence[str]) -> None:
+    def __init__(
+        self,
+        statement: CoreStatement,
+        dialect: Dialect,
+        names: Sequence[str],
+        encode_json: Callable[[Any], str] = json.dumps,
+    ) -> None:
         compiled = statement.compile(dialect=dialect, column_keys=list(names))
         assert isinstance(compiled, SQLCompiler)  # The statement is not DDL.
         if compiled.post_compile_params:
@@ -136,7 +152,9 @@ class CompiledStatement:
         self._constants: dict[str, Any] = {}
         self._encoders: dict[str, Callable[[Any], Any] | None] = {}
         for bind, name in compiled.bind_names.items():
-            encode = _find_encoder(bind, dialect)
+            encode = (
+                encode_json if isinstance(bind.type, JSON) else bind.type.dialect_impl(dialect).bind_processor(dialect)
+            )
             if bind.required:
                 self._encoders[name] = encode
             else:
@@ -165,10 +183,5 @@ def _compile(
     if expressions:
         assert isinstance(core, Insert | Update)  # Other statements set no columns.
         core = core.values(dict(expressions))
-    return CompiledStatement(core, dialect, [name for name in names if name not in dict(expressions)])
-
-
-def _find_encoder(bind: BindParameter[Any], dialect: Dialect) -> Callable[[Any], Any] | None:
-    if isinstance(bind.type, JSON):
-        return json.dumps
-    return bind.type.dialect_impl(dialect).bind_processor(dialect)
+    columns = [name for name in names if name not in dict(expressions)]
+    return CompiledStatement(core, dialect, columns, statement.encode_json)

@@ -234,16 +234,6 @@ class FencedRow(NamedTuple):
     """The state after the write, if the statement returns it."""
 
 
-class OutputRow(NamedTuple):
-    """A fenced ``run.output`` event."""
-
-    session_id: str
-    run_id: str
-    attempt: int
-    token: str
-    data: str
-
-
 @record
 class SessionQueueState:
     """A session's highest waiting class and holds, with the database time at which they were read."""
@@ -370,7 +360,6 @@ class Statements(Protocol):
     def mark_enqueued(self, runs: Sequence[str], epoch: str) -> None: ...
     def start(self, worker: str, epoch: str, claims: Sequence[ClaimRow]) -> list[StartRow]: ...
     def settle(self, rows: Sequence[SettleRow]) -> list[FencedRow]: ...
-    def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]: ...
     def enqueue_webhook_deliveries(self, events: Sequence[tuple[str, int]]) -> None:
         """Insert one delivery per (session, number) event and subscribed active webhook.
 

@@ -45,13 +45,15 @@ def sanitize_optional_text(text: str | None) -> str | None:
 
 def sanitize_json(value: Any) -> Any:
     """Apply `sanitize_text` throughout a JSON value, and replace non-finite numbers with None."""
+    if isinstance(value, str):
+        return sanitize_text(value)
+    if value is None or isinstance(value, int):
+        return value
     if isinstance(value, Mapping):
         return {sanitize_text(key): sanitize_json(item) for key, item in value.items()}
-    if isinstance(value, list):
+    if isinstance(value, list | tuple):
         return [sanitize_json(item) for item in value]
-    if isinstance(value, float) and not math.isfinite(value):
-        return None
-    return sanitize_text(value) if isinstance(value, str) else value
+    return None if isinstance(value, float) and not math.isfinite(value) else value
 
 
 def require_storable(**texts: str | None) -> None:

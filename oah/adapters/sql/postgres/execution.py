@@ -1,4 +1,4 @@
-"""PostgreSQL statements to start and settle runs and to append output.
+"""PostgreSQL statements to start and settle runs.
 
 An earlier statement must have locked the session rows.
 
@@ -21,7 +21,6 @@ from oah.adapters.sql.db.rows import RUN_COLUMNS, join_columns
 from oah.adapters.sql.db.statements import (
     ClaimRow,
     FencedRow,
-    OutputRow,
     SessionQueueState,
     SettleRow,
     StartRow,
@@ -93,7 +92,6 @@ LEFT JOIN LATERAL {_FIRST_ELIGIBLE} q ON true
 # Matches run `r` to fence `c`. The concatenation hides the status from the planner, which leaves only the primary key.
 _FENCE = """r.id = ANY(ARRAY[c.run_id]) AND r.status || '' IN ('running', 'waiting_tool')
   AND (r.session_id, r.attempt, r.claim_token) IS NOT DISTINCT FROM (c.session_id, c.attempt, c.token)"""
-_FENCED = f"p AS MATERIALIZED (SELECT c.* FROM c JOIN runs r ON {_FENCE})"
 
 # The arguments of `build_queue_state` for session `s`.
 _QUEUE_COLUMNS = """CASE WHEN f.suspect THEN 'suspect' WHEN f.class_rank = 0 THEN f.class
@@ -144,21 +142,6 @@ parked AS (UPDATE session_owners o SET parked = true FROM ended
     AND ended.keep_owner)
 SELECT s.n, s.status, s.voided, (SELECT true FROM webhooks WHERE active LIMIT 1), {_QUEUE_COLUMNS}
 FROM bumped s {_QUEUE_HEAD.format("AND s.queued_count <> 0")}
-"""
-
-OUTPUT = f"""
-WITH c AS MATERIALIZED (SELECT * FROM unnest(%(session_id)s::text[], %(run_id)s::text[], %(attempt)s::int[],
-    %(token)s::text[], %(data)s::text[]) WITH ORDINALITY AS c(session_id, run_id, attempt, token, data, n)),
-{_FENCED},
-o AS MATERIALIZED (SELECT p.*, row_number() OVER (PARTITION BY p.session_id ORDER BY p.n) AS i FROM p),
-k AS (SELECT session_id, count(*) AS k FROM o GROUP BY session_id),
-bumped AS (UPDATE sessions s SET event_seq = s.event_seq + k.k
-  FROM k WHERE s.id = ANY(ARRAY[k.session_id])
-  RETURNING s.id, s.event_seq - k.k AS base),
-events AS (INSERT INTO run_events (session_id, number, run_id, attempt, type, data, at)
-  SELECT o.session_id, bumped.base + o.i, o.run_id, o.attempt, 'run.output', o.data::jsonb, clock_timestamp()
-  FROM o JOIN bumped ON bumped.id = o.session_id)
-SELECT o.n, bumped.base + o.i FROM o JOIN bumped ON bumped.id = o.session_id
 """
 
 QUEUE_STATE = f"SELECT s.id, {_QUEUE_COLUMNS} FROM sessions s {_QUEUE_HEAD.format('')} WHERE s.id = ANY(%(sessions)s)"
@@ -230,14 +213,6 @@ class PostgresExecution(PortableStatements):
             state = build_queue_state(*columns)
             results[n - 1] = FencedRow(status, state.number, voided, state)
         return results
-
-    def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]:
-        """Append output events and return their numbers in input order, with None where the fence failed."""
-        arguments = dict(zip(OutputRow._fields, zip(*rows, strict=True), strict=True))
-        numbers: list[int | None] = [None] * len(rows)
-        for n, number in self._cursor.fetch(OUTPUT, arguments):
-            numbers[n - 1] = number
-        return numbers
 
     def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]:
         """Read each session's queue state with a few index probes."""

@@ -1,4 +1,4 @@
-"""Store the tool and model calls that drivers observe, with an event for each start and end."""
+"""Store an agent's output and its tool and model calls. Each piece of output, start and end is an event."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from oah.adapters.sql.schema.runs import run_steps, runs
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.step import StepReport
-from oah.ports.store.runs.results import AgentStep
+from oah.ports.store.runs.results import AgentActivity, AgentStep
 from oah.ports.store.runs.steps import MAX_STEPS_PER_RUN
-from oah.ports.store.types import RunFence
+from oah.ports.store.types import OutputChunk, RunFence
 
 
 def _assign_step(new: Mapping[str, ColumnElement[Any]]) -> dict[str, ColumnElement[Any]]:
@@ -41,8 +41,9 @@ def _assign_step(new: Mapping[str, ColumnElement[Any]]) -> dict[str, ColumnEleme
 _c = run_steps.c
 _LAST_NUMBER = select(func.max(_c.number)).where(_c.run_id == runs.c.id).label("number")
 _READ_LAST_NUMBERS = Statement(select(runs.c.id, _LAST_NUMBER).where(is_among(runs.c.id, "runs")))
+_IS_ENDED = _c.ended_at.is_not(None).label("is_ended")
 _READ_CALLS = Statement(
-    select(_c.run_id, _c.attempt, _c.call_id, _c.number, _c.kind, _c.name, _c.data, _c.ended_at).where(
+    select(_c.run_id, _c.attempt, _c.call_id, _c.number, _c.kind, _c.name, _c.data, _IS_ENDED).where(
         is_among(_c.run_id, "runs"), is_among(_c.call_id, "calls")
     )
 )
@@ -61,18 +62,22 @@ _WRITE_STEPS = BulkInsert(
 class AgentStepRepository(Repository):
     """Implements `AgentStepStore`. The rows have no deadline, because the worker enforces their timeout."""
 
-    def record(self, steps: Sequence[AgentStep]) -> Mapping[SessionId, int]:
-        with self._hot_transaction((step.fence.session_id for step in steps), reads_sessions=False) as transaction:
-            active_fences = defer_active_fences(transaction, {step.fence for step in steps})
-            batch = _StepBatch(transaction, steps)
+    def record(self, items: Sequence[AgentActivity]) -> Mapping[SessionId, int]:
+        fences = {item.fence for item in items}
+        with self._hot_transaction((fence.session_id for fence in fences), reads_sessions=False) as transaction:
+            active_fences = defer_active_fences(transaction, fences)
+            batch = _StepBatch(transaction, [item for item in items if isinstance(item, AgentStep)])
             active = active_fences()
-            for step in steps:
-                if step.fence not in active:
-                    self._telemetry.count("oah_writes_refused_total", write="step")
-                elif step.report.outcome is None:
-                    batch.start(step.fence, step.report)
+            for item in items:
+                if item.fence not in active:
+                    write = "step" if isinstance(item, AgentStep) else "event"
+                    self._telemetry.count("oah_writes_refused_total", write=write)
+                elif isinstance(item, OutputChunk):
+                    batch.add_output(item)
+                elif item.report.outcome is None:
+                    batch.start(item.fence, item.report)
                 else:
-                    batch.finish(step.fence, step.report)
+                    batch.finish(item.fence, item.report)
             transaction.hot.execute_many(_WRITE_STEPS, list(batch.rows.values()))
             numbers = transaction.defer_events(batch.events)
         return {event.session_id: number for event, number in zip(batch.events, numbers(), strict=True)}
@@ -88,25 +93,35 @@ class _Call:
 
 
 class _StepBatch:
-    """Collects the changes that a batch of step reports makes.
+    """Collects the changes that a batch of step reports and output makes.
 
     It reads all stored steps first, so that a few statements serve the whole batch.
     """
 
     def __init__(self, transaction: HotTransaction, steps: Sequence[AgentStep]) -> None:
+        self._last_numbers: dict[str, int] = {}
+        self._calls: dict[tuple[str, int, str], _Call] = {}
+        self.rows: dict[tuple[str, int], dict[str, Any]] = {}
+        """The latest values of each changed step, by run and number."""
+        self.events: list[NewEvent] = []
+        if steps:
+            self._read_stored_steps(transaction, steps)
+
+    def _read_stored_steps(self, transaction: HotTransaction, steps: Sequence[AgentStep]) -> None:
         run_ids = {step.fence.run_id for step in steps}
+        reported = {(step.fence.run_id, step.fence.attempt, step.report.call_id) for step in steps}
         last = transaction.hot.execute(_READ_LAST_NUMBERS, runs=run_ids)
         stored = transaction.hot.execute(_READ_CALLS, runs=run_ids, calls={step.report.call_id for step in steps})
         self._last_numbers = {row.id: row.number or 0 for row in last()}
         self._calls = {
-            (row.run_id, row.attempt, row.call_id): _Call(
-                row.number, row.kind, row.name, decode_description(row.data), ended=row.ended_at is not None
-            )
+            key: _Call(row.number, row.kind, row.name, decode_description(row.data), ended=row.is_ended)
             for row in stored()
+            if (key := (row.run_id, row.attempt, row.call_id)) in reported
         }
-        self.rows: dict[tuple[str, int], dict[str, Any]] = {}
-        """The latest values of each changed step, by run and number."""
-        self.events: list[NewEvent] = []
+
+    def add_output(self, chunk: OutputChunk) -> None:
+        mark = {"restarts": True} if chunk.restarts else {}
+        self._add_event(chunk.fence, EventType.RUN_OUTPUT, {"text": sanitize_text(chunk.text), **mark})
 
     def start(self, fence: RunFence, report: StepReport) -> None:
         number = self._last_numbers[fence.run_id] + 1

@@ -1,4 +1,4 @@
-"""Start, settle and release run attempts, and record their output and liveness. Every write is fenced."""
+"""Start, settle and release run attempts, and record their liveness. Every write is fenced."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, decode_json, 
 from oah.adapters.sql.db.statements import (
     ClaimRow,
     FencedRow,
-    OutputRow,
     SessionQueueState,
     SettleRow,
     StartRow,
@@ -52,7 +51,6 @@ from oah.ports.store.protocol import (
     AlreadyActive,
     MarkReply,
     NothingEligible,
-    OutputChunk,
     RunFence,
     RunTransitionResult,
     SessionHeld,
@@ -205,24 +203,6 @@ class AttemptRepository(Repository):
             for session, _ in sessions
         ]
 
-    def append_output(self, chunks: Sequence[OutputChunk]) -> list[int | None]:
-        # The fence is checked after the session locks are taken.
-        if not chunks:
-            return []
-        rows = [
-            OutputRow(
-                chunk.fence.session_id,
-                chunk.fence.run_id,
-                chunk.fence.attempt,
-                chunk.fence.token,
-                _encode_output(chunk),
-            )
-            for chunk in chunks
-        ]
-        with self._database.hot() as sql:
-            sql.lock_only(sorted({row.session_id for row in rows}))
-            return sql.append_output(rows)
-
     def mark(
         self, worker_id: WorkerId, table: Sequence[tuple[SessionId, ClaimToken]], *, timeout: timedelta
     ) -> MarkReply:
@@ -271,11 +251,6 @@ def _check_and_start(
         has_eligible_run = isinstance(reply, SessionSuspect | SessionOnOtherHost)
         replies[name] = SessionPaused(SessionId(name)) if name in paused and has_eligible_run else reply
     return replies
-
-
-def _encode_output(chunk: OutputChunk) -> str:
-    mark = {"restarts": True} if chunk.restarts else {}
-    return json.dumps({"text": sanitize_text(chunk.text), **mark}, ensure_ascii=False)
 
 
 @row_decoder

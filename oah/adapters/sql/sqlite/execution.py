@@ -1,4 +1,4 @@
-"""SQLite statements to start and settle runs and to append output.
+"""SQLite statements to start and settle runs.
 
 They behave like their PostgreSQL counterparts but run row by row under the database's write lock.
 """
@@ -15,7 +15,6 @@ from oah.adapters.sql.db.rows import RUN_COLUMNS, join_columns
 from oah.adapters.sql.db.statements import (
     ClaimRow,
     FencedRow,
-    OutputRow,
     SessionQueueState,
     SettleRow,
     StartRow,
@@ -197,19 +196,6 @@ class SqliteExecution(PortableStatements):
         self._cursor.execute(PARK if row.keep_owner else DELETE_OWNER, (row.session_id, row.token))
         self._cursor.execute(CLOSE, (now, row.session_id))
         return FencedRow(row.status, number, stop.voided)
-
-    def append_output(self, rows: Sequence[OutputRow]) -> list[int | None]:
-        """Append output events and return their numbers in input order, with None where the fence failed."""
-        numbers: list[int | None] = []
-        for row in rows:
-            if self._check_fence(row.run_id, row.session_id, row.attempt, row.token) is None:
-                numbers.append(None)
-                continue
-            number = self._allocate_event_number(row.session_id, 0)
-            values = (row.session_id, number, row.run_id, row.attempt, "run.output", row.data, now_us())
-            self._cursor.execute(EVENT, values)
-            numbers.append(number)
-        return numbers
 
     def read_queue_states(self, sessions: Sequence[str]) -> dict[str, SessionQueueState]:
         """Read each session's queue state with a few index probes."""

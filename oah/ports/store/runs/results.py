@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from datetime import date, timedelta
 from typing import Protocol
 
@@ -11,12 +10,13 @@ from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.providers.budget import Budget, BudgetStatus
 from oah.core.model.providers.usage import RepositoryUsage, Usage
 from oah.core.model.providers.usage_limit import UsageLimit
+from oah.core.model.record import record
 from oah.core.model.runs.step import StepReport
 from oah.core.model.storage.session_file import Upload
-from oah.ports.store.types import RunFence
+from oah.ports.store.types import OutputChunk, RunFence
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class AgentStep:
     """A step report whose `call_id` is unique within the attempt."""
 
@@ -24,13 +24,17 @@ class AgentStep:
     report: StepReport
 
 
+AgentActivity = AgentStep | OutputChunk
+"""A step or a piece of output that an agent reports during its turn."""
+
+
 class AgentStepStore(Protocol):
-    """Stores the tool and model calls that drivers observe."""
+    """Stores the tool and model calls that drivers observe, and the output between them."""
 
-    def record(self, steps: Sequence[AgentStep]) -> Mapping[SessionId, int]:
-        """Store steps with their events, and return the last new event number of each session.
+    def record(self, items: Sequence[AgentActivity]) -> Mapping[SessionId, int]:
+        """Store steps and output with their events, in order. Return the last new event number of each session.
 
-        Idempotent. Steps of an attempt that has ended, and steps beyond the limit per run, are skipped.
+        Items of an attempt that has ended are skipped. So are repeated steps, and steps beyond the limit per run.
         """
         ...
 

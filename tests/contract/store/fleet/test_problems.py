@@ -31,7 +31,7 @@ def test_silence_is_a_problem_until_the_next_output(store_driver, find):
     store_driver.behind.query("UPDATE runs SET started_at = started_at - ?", age)
     store_driver.behind.query("UPDATE run_events SET at = at - ?", age)
     assert (find(), find("other")) == ([("silent_runs", "shell", 1)], [])
-    store_driver.store.attempts.append_output([OutputChunk(fence_of(started), "working")])
+    store_driver.store.agent_steps.record([OutputChunk(fence_of(started), "working")])
     assert find() == []
 
 

@@ -145,3 +145,9 @@ def test_rejected_upload_keeps_the_earlier_one(store_driver: StoreDriver) -> Non
     with pytest.raises(PayloadTooLarge):
         uploads.add(S1, Upload("a/b", bytes(65 << 20)))
     assert uploads.read_pending(S1, "a/b") == b"kept"
+
+
+@pytest.mark.parametrize("usage", [Usage(), USAGE])
+def test_warning_with_unstorable_text_is_sanitized(store_driver: StoreDriver, usage: Usage) -> None:
+    settlement = complete_run(store_driver, RunReport(usage=usage, warnings=("a\0", "b\ud800")))
+    assert store_driver.run(settlement.fence.run_id).report.warnings == ("a\ufffd", "b\ufffd")

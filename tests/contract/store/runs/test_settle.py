@@ -65,7 +65,7 @@ def test_a_wrong_fence_changes_nothing(store_driver: StoreDriver, wrong: dict[st
     before = store_driver.behind.query(rows)
     assert not store_driver.settle(fence).applied
     assert not store_driver.store.attempts.release([fence])[0].applied
-    assert store_driver.store.attempts.append_output([OutputChunk(fence, "x")]) == [None]
+    assert store_driver.store.agent_steps.record([OutputChunk(fence, "x")]) == {}
     assert store_driver.behind.query(rows) == before
     assert store_driver.events() == ["run.queued", "run.queued", "run.started"]
     store_driver.audit()
@@ -80,7 +80,7 @@ def test_fence_rejects_writes_between_attempts(store_driver: StoreDriver) -> Non
     for _ in range(2):
         assert not store_driver.settle(late).applied
         assert not store_driver.store.attempts.release([late])[0].applied
-        assert store_driver.store.attempts.append_output([OutputChunk(late, "late")]) == [None]
+        assert store_driver.store.agent_steps.record([OutputChunk(late, "late")]) == {}
         assert (
             store_driver.store.attempts.mark(
                 WorkerId("w.1"), [(SessionId("s1"), late.token)], timeout=timedelta(5)
@@ -105,7 +105,7 @@ def test_ended_attempt_cannot_write(store_driver: StoreDriver, end: str) -> None
         store_driver.store.requeues.requeue(RunId("a"), None, by="operator")
     assert not store_driver.settle(fence).applied
     assert not store_driver.store.attempts.release([fence])[0].applied
-    assert store_driver.store.attempts.append_output([OutputChunk(fence, "late")]) == [None]
+    assert store_driver.store.agent_steps.record([OutputChunk(fence, "late")]) == {}
     store_driver.audit()
 
 
@@ -226,10 +226,10 @@ def test_output_is_numbered_in_order_without_gaps(store_driver: StoreDriver) -> 
     one, two = fence_of(store_driver.start()), fence_of(store_driver.start("s2"))
     wrong = replace(one, attempt=9)
     chunks = [OutputChunk(f, t) for f, t in ((one, "a"), (two, "b\0"), (wrong, "x"), (one, "c"), (two, "d"))]
-    assert store_driver.store.attempts.append_output(chunks) == [3, 3, None, 4, 4]
+    assert store_driver.store.agent_steps.record(chunks) == {"s1": 4, "s2": 4}
     texts = [event.data["text"] for event in store_driver.store.events.list_events(SessionId("s2"), after=2, limit=9)]
     assert texts == ["b\ufffd", "d"]
-    assert store_driver.store.attempts.append_output([]) == []
+    assert store_driver.store.agent_steps.record([]) == {}
     store_driver.audit()
 
 

@@ -1,0 +1,65 @@
+"""Record the output and the tool and model calls of active attempts, in the order of their reports."""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+
+from oah.core.model.ids import SessionId
+from oah.errors import RequestError, Unavailable
+from oah.ports.store.runs.results import AgentActivity, AgentStep, AgentStepStore
+from oah.ports.telemetry import Telemetry
+
+log = logging.getLogger(__name__)
+BATCH_SIZE = 512
+"""Maximum items per transaction. They lock few sessions, because each of those sessions occupies a slot."""
+
+
+class ActivityRecorder:
+    """A queue of output and steps that any thread fills and the settler's thread flushes."""
+
+    def __init__(self, store: AgentStepStore, telemetry: Telemetry) -> None:
+        self._store = store
+        self._telemetry = telemetry
+        self._queue: deque[AgentActivity] = deque()
+
+    @property
+    def pending(self) -> bool:
+        """Whether any output or steps have yet to be recorded."""
+        return bool(self._queue)
+
+    def queue(self, item: AgentActivity) -> None:
+        """Queue a piece of output, or the start or end of a step."""
+        self._queue.append(item)
+        if isinstance(item, AgentStep) and item.report.outcome is not None:
+            self._telemetry.count(
+                "oah_agent_steps_total", kind=item.report.kind.value, outcome=item.report.outcome.value
+            )
+
+    def flush(self, on_events: Callable[[Sequence[tuple[SessionId, int]]], None]) -> None:
+        """Write all items that were queued before the call. After `Unavailable`, unwritten items stay queued.
+
+        If the database rejects a value, the remaining items are written singly, so that only the rejected one is lost.
+        """
+        left = len(self._queue)
+        size = BATCH_SIZE
+        while left:
+            batch = [self._queue.popleft() for _ in range(min(left, size))]
+            try:
+                on_events(list(self._store.record(batch).items()))
+            except Unavailable:
+                self._queue.extendleft(reversed(batch))
+                raise
+            except RequestError as error:
+                if len(batch) > 1:
+                    self._queue.extendleft(reversed(batch))
+                    size = 1
+                    continue
+                self._report_rejection(batch[0], error)
+            left -= len(batch)
+
+    def _report_rejection(self, item: AgentActivity, error: RequestError) -> None:
+        # Later lines of a database error can quote the rejected value.
+        log.error("the database rejected data of run %s: %s", item.fence.run_id, error.message.partition("\n")[0])
+        self._telemetry.count("oah_writes_refused_total", write="step" if isinstance(item, AgentStep) else "event")
