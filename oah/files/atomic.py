@@ -61,5 +61,5 @@ def _name_draft(path: Path) -> Path:
     Its name starts with the target's and has a suffix without digits, so that the cleanup of a session finds its
     drafts.
     """
-    suffix = "".join(secrets.choice(string.ascii_lowercase) for _ in range(12))
+    suffix = "".join(string.ascii_lowercase[byte % 26] for byte in secrets.token_bytes(12))
     return path.with_name(f".{path.name.lstrip('.')[:_MAX_NAME_PREFIX]}.partial-{suffix}")

@@ -207,7 +207,7 @@ class AttemptLedger:
         change = self._advance_attempt(fence, row, total)
         if change.added:
             report = decode_description(row.report)
-            usage = asdict(change.apply_to(usage_from_dict(report.get("usage"))))
+            usage = change.apply_to(usage_from_dict(report.get("usage"))).to_dict()
             self._sql.execute(UPDATE_RUN, run=fence.run_id, report={**report, "usage": usage})
             self._add_to_totals({fence: (row, change)}, model)
 
@@ -238,7 +238,7 @@ class AttemptLedger:
         recorded = usage_from_dict(stored)
         total = recorded.at_least(total)
         if total != recorded:
-            self._sql.execute(UPDATE_ATTEMPT, run=fence.run_id, number=fence.attempt, usage={**stored, **asdict(total)})
+            self._sql.execute(UPDATE_ATTEMPT, run=fence.run_id, number=fence.attempt, usage=stored | total.to_dict())
         return UsageChange(total.since(recorded), total.count_unpriced() - recorded.count_unpriced())
 
     def _add_to_totals(self, spent: Mapping[RunFence, tuple[Any, UsageChange]], model: str = "") -> None:
@@ -247,7 +247,7 @@ class AttemptLedger:
         spendings, budgeted = [], set()
         for fence, (row, change) in spent.items():
             session = session_from_row(self._transaction.sessions[fence.session_id])
-            self._sql.execute(UPDATE_SESSION, session=session.id, usage=asdict(change.apply_to(session.usage)))
+            self._sql.execute(UPDATE_SESSION, session=session.id, usage=change.apply_to(session.usage).to_dict())
             spendings.append(Spending(session, actors[fence.run_id], to_datetime(row.now).date(), change))
             used_model = model or session.options.get("model") or "default"
             recorded = RecordedUsage(row.workspace, session.lane.profile, used_model, change.added)

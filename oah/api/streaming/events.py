@@ -64,7 +64,8 @@ class EventBuffer:
         if not self._events and not self.overrun:
             self._changed.clear()
             try:
-                await asyncio.wait_for(self._changed.wait(), timeout)
+                async with asyncio.timeout(timeout):
+                    await self._changed.wait()
             except TimeoutError:
                 return []
         events = list(self._events)
@@ -231,9 +232,9 @@ class _Stream:
     async def _read_pages(self) -> AsyncIterator[bytes]:
         while True:
             events = await run_in_threadpool(stream.read_page, self._store.events, self._target, after=self._last)
-            for event in events:
-                self._last = event.number
-                yield self._render(event)
+            if events:
+                self._last = events[-1].number
+                yield b"".join(map(self._render, events))
             if len(events) < stream.PAGE:
                 return
 
@@ -242,8 +243,8 @@ class _Stream:
         buffer = self._buffer
         while buffer is not None and not self._finished:
             events = await buffer.take(self._keep_alive_seconds)
-            for frame in self._render_consecutive(events, buffer):
-                yield frame
+            if frames := b"".join(self._render_consecutive(events, buffer)):  # Each write to the socket has a cost.
+                yield frames
             if buffer.overrun:
                 buffer.restart()
                 await self._reload_target()

@@ -136,11 +136,13 @@ class SecretMask:
 
     def data(self, value: Any) -> Any:
         """Mask every string in JSON data."""
+        if isinstance(value, str):
+            return self.text(value)
         if isinstance(value, Mapping):
             return {self.data(name): self.data(item) for name, item in value.items()}
         if isinstance(value, list | tuple):
             return [self.data(item) for item in value]
-        return self.text(value) if isinstance(value, str) else value
+        return value
 
     def count_undecided(self, data: bytes) -> int:
         """Return the length of the longest end of the data that further bytes could turn into a secret."""

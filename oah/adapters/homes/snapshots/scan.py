@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import fnmatch
+import functools
 import os
 import re
 import stat
@@ -135,6 +136,11 @@ def measure_files(root: Path, rules: TreeRules, patterns: Collection[str]) -> di
 
 def compile_globs(patterns: Collection[str]) -> re.Pattern[str]:
     """Return an expression that matches any of the patterns, in which `*` also matches slashes."""
+    return _compile_globs(tuple(patterns))
+
+
+@functools.lru_cache(maxsize=128)
+def _compile_globs(patterns: tuple[str, ...]) -> re.Pattern[str]:
     return re.compile("|".join(map(fnmatch.translate, patterns)) or "(?!)")
 
 

@@ -29,7 +29,8 @@ from oah.adapters.sql.breakers.rows import (
     read_breakers,
     update_breaker,
 )
-from oah.adapters.sql.columns import now
+from oah.adapters.sql.columns import is_among, now
+from oah.adapters.sql.db.constant import Statement
 from oah.adapters.sql.db.decoding import decode_readable
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.text import require_storable
@@ -49,6 +50,7 @@ from oah.errors import NotFound
 log = logging.getLogger(__name__)
 
 _ACTOR = "system"
+_FIND_BREAKERS = Statement(select(breakers.c.id).where(is_among(breakers.c.id, "ids")))
 _HAS_ACTIVE_RUN = select(runs.c.id).where(runs.c.session_id == breaker_holds.c.session_id, text(ACTIVE)).exists()
 
 
@@ -75,9 +77,9 @@ class BreakerRepository(Repository):
 
     def record_success(self, circuits: Sequence[Circuit], started_at: datetime) -> None:
         by_id = {each.id: each for each in circuits}
-        with self._database.read() as connection:
-            found = connection.scalars(select(breakers.c.id).where(breakers.c.id.in_(by_id))).all()
-        for breaker_id in found:
+        with self._database.lookup() as sql:
+            found = sql.execute(_FIND_BREAKERS, ids=by_id)()
+        for (breaker_id,) in found:
             with self._database.write() as connection:
                 breaker = _lock(connection, breaker_id)
                 if breaker is not None and policy.is_disproved(breaker, by_id[breaker_id], started_at):

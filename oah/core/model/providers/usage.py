@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import asdict, dataclass, fields, replace
+from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 MAX_TOKENS = 10**12
@@ -54,7 +54,7 @@ class Usage:
 
     def __bool__(self) -> bool:
         """Return whether any value is known."""
-        return any(getattr(self, field.name) is not None for field in fields(self))
+        return self != UNKNOWN_USAGE
 
     @property
     def total_tokens(self) -> int | None:
@@ -73,9 +73,13 @@ class Usage:
         """Return a total that states its tokens without a price, if its cost is known but incomplete."""
         return replace(self, unpriced_tokens=tokens if tokens > 0 and self.cost_usd is not None else None)
 
+    def to_dict(self) -> dict[str, Any]:
+        """Serialize for storage. This is several times faster than `asdict`, which copies each value."""
+        return {name: getattr(self, name) for name in self.__slots__}
+
     def to_document(self) -> dict[str, Any]:
         """Serialize for clients, who see `unpriced_tokens` only beside an incomplete cost."""
-        document = asdict(self)
+        document = self.to_dict()
         if self.cost_usd is None or not self.unpriced_tokens:
             del document["unpriced_tokens"]
         return document

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, is_dataclass, replace
 from typing import Any
 
 from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
@@ -70,13 +70,25 @@ class RunReport:
         if self.cpu_seconds is not None:
             peak = max(self.peak_memory_bytes or 0, later.peak_memory_bytes or 0)
             later = replace(later, cpu_seconds=self.cpu_seconds + (later.cpu_seconds or 0), peak_memory_bytes=peak)
-        later = replace(later, session_diff=later.session_diff or self.session_diff)
         warnings = tuple(dict.fromkeys(self.file_warnings + later.file_warnings))
-        return replace(later, file_warnings=warnings, usage=self.usage + later.usage, diff=later.diff or self.diff)
+        return replace(
+            later,
+            file_warnings=warnings,
+            usage=self.usage + later.usage,
+            diff=later.diff or self.diff,
+            session_diff=later.session_diff or self.session_diff,
+        )
 
     def to_dict(self) -> dict[str, Any]:
         """Serialize for storage."""
-        return asdict(self)
+        values = {name: getattr(self, name) for name in self.__slots__}
+        values["usage"] = self.usage.to_dict()
+        values["file_warnings"] = tuple(map(asdict, self.file_warnings))
+        return {name: _serialize_part(value) for name, value in values.items()}
+
+
+def _serialize_part(value: object) -> object:
+    return asdict(value) if value is not None and is_dataclass(value) and not isinstance(value, type) else value
 
 
 EMPTY_REPORT = RunReport()

@@ -45,17 +45,18 @@ class StepTracker:
         """Accept a driver's report and return the reports to store."""
         self.last_report_at = now
         key, stored = report.call_id, []
-        report = replace(report, name=report.name[:MAX_NAME_CHARACTERS], data=_shorten(report.data))
+        name = report.name[:MAX_NAME_CHARACTERS]
+        data = _shorten(report.data)
         if key not in self._seen and self._count < MAX_TRACKED_STEPS:
             self._seen.add(key)
             self._count += 1
-            start = replace(report, call_id=str(self._count), name=report.name or report.kind.value, outcome=None)
+            start = StepReport(str(self._count), report.kind, name or report.kind.value, None, data)
             self._open[key] = (start, now)
             stored.append(start)
         if report.outcome is not None and key in self._open:
             start, _ = self._open.pop(key)
             outcome = StepOutcome.TIMED_OUT if start is self._overdue else report.outcome
-            stored.append(replace(report, call_id=start.call_id, kind=start.kind, outcome=outcome))
+            stored.append(StepReport(start.call_id, start.kind, name, outcome, data))
         return stored
 
     def overdue(
