@@ -5,9 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
-from sqlalchemy import Connection, Integer, Table, Text, and_, delete, func, literal, select, text, union_all
+from sqlalchemy import (
+    Connection,
+    Executable,
+    Integer,
+    Table,
+    Text,
+    and_,
+    delete,
+    func,
+    literal,
+    select,
+    text,
+    union_all,
+)
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
@@ -121,12 +135,17 @@ class PausesAndCaps:
         return tuple(found)
 
 
-def read_pauses_and_caps(connection: Connection) -> PausesAndCaps:
-    """Read all pauses and caps in one query, and count running runs in a second if there are caps."""
+@cache
+def _select_pauses_and_caps() -> Executable:
     nulls = literal(None, Text), literal(None, Integer).label("max_active_runs")
     of_pauses = select(pauses.c.kind, pauses.c.subject, pauses.c.by, pauses.c.at, pauses.c.reason, nulls[1])
     of_caps = select(caps.c.kind, caps.c.subject, caps.c.by, caps.c.at, nulls[0], caps.c.max_active_runs)
-    rows = connection.execute(union_all(of_pauses, of_caps)).all()
+    return union_all(of_pauses, of_caps)
+
+
+def read_pauses_and_caps(connection: Connection) -> PausesAndCaps:
+    """Read all pauses and caps in one query, and count running runs in a second if there are caps."""
+    rows = connection.execute(_select_pauses_and_caps()).all()
     paused = decode_readable(_pause_from_row, (row for row in rows if row.max_active_runs is None))
     capped = decode_readable(_cap_from_row, (row for row in rows if row.max_active_runs is not None))
     running = _count_running(connection) if capped else {}

@@ -260,7 +260,7 @@ class RunTransitionResult:
     """A retry that does not block the session (`order=skip_failed`), to be enqueued with its delay."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class OutputChunk:
     """Text for a fenced `run.output` event. `restarts` means that the earlier text is void."""
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Table, and_, delete, select, tuple_, update
+from sqlalchemy import ColumnElement, Table, and_, bindparam, delete, or_, select, tuple_, update
 
 from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.transaction import Repository, Transaction
@@ -48,6 +48,25 @@ GROUP_IDLE_TTL = timedelta(days=7)
 """Idle time after which a queue group's cursors are deleted."""
 
 
+def _has_passed(column: ColumnElement[Any], parameter: str, *conditions: ColumnElement[bool]) -> ColumnElement[bool]:
+    """Build an index probe for a row whose timestamp is not later than the parameter."""
+    first = select(column).where(column <= bindparam(parameter), *conditions).order_by(column).limit(1)
+    return first.scalar_subquery().is_not(None)
+
+
+_IS_SWEEP_DUE = select(
+    or_(
+        _has_passed(messages.c.due_at, "now", DELAYED),
+        _has_passed(messages.c.expires_at, "now", HAS_EXPIRY),
+        _has_passed(group_leases.c.until, "now"),
+        _has_passed(mailboxes.c.expires_at, "now"),
+        _has_passed(message_keys.c.until, "now"),
+        _has_passed(group_cursors.c.seen_at, "idle_since"),
+    )
+)
+"""Has one probe for each step of the sweep, because most passes find nothing to do."""
+
+
 @dataclass(slots=True)
 class _SweepTotals:
     """Running totals of one sweep."""
@@ -67,11 +86,12 @@ class MessageExpiryRepository(Repository):
 
     def sweep_mailboxes(self, *, limit: int = 500) -> MailboxSweepResult:
         totals = _SweepTotals()
-        self._activate_delayed(totals, limit)
-        self._expire_messages(totals, limit)
-        self._expire_leases(totals, limit)
-        self._expire_mailboxes(totals, limit)
-        self._prune_keys_and_groups(limit)
+        if self._is_sweep_due():
+            self._activate_delayed(totals, limit)
+            self._expire_messages(totals, limit)
+            self._expire_leases(totals, limit)
+            self._expire_mailboxes(totals, limit)
+            self._prune_keys_and_groups(limit)
         return MailboxSweepResult(
             mailboxes=totals.mailboxes,
             messages=totals.messages,
@@ -92,6 +112,12 @@ class MessageExpiryRepository(Repository):
             in_mailbox = in_values(connection, group_leases.c.mailbox_id.concat(""), mailboxes)
             mailbox_ids = connection.execute(select(group_leases.c.mailbox_id).where(is_expired, in_mailbox)).scalars()
             return {MailboxId(mailbox_id) for mailbox_id in mailbox_ids}
+
+    def _is_sweep_due(self) -> bool:
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            at = read_database_time(connection)
+            return bool(connection.scalar(_IS_SWEEP_DUE, {"now": at, "idle_since": at - GROUP_IDLE_TTL}))
 
     def _activate_delayed(self, done: _SweepTotals, limit: int) -> None:
         rows = self._find_due_messages(messages.c.due_at, DELAYED, limit, among_all=True)

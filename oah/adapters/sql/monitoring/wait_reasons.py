@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import timedelta
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, select, text, union_all
@@ -77,17 +77,14 @@ class WaitReasonRepository(Repository):
         limit: int,
     ) -> Diagnosis:
         # Each query reads one row beyond `limit` to detect truncation.
-        workspace_filter: list[ColumnElement[bool]] = (
-            [] if workspace_id is None else [sessions.c.workspace_id == workspace_id]
+        queries = _build_stuck_queries(
+            self._database.dialect,
+            workspace_id,
+            lease=lease,
+            unheeded_for=unheeded_for,
+            waiting_for=waiting_for,
+            limit=limit + 1,
         )
-        fetch_limit = limit + 1
-        queries = {
-            "silent": _select_stale_owners(lease, workspace_filter, fetch_limit),
-            "unheeded": _select_overdue_stops(unheeded_for, workspace_filter, fetch_limit),
-            "unkillable": _select_unkillable(self._database.dialect, workspace_filter, fetch_limit),
-            "waiting": _select_long_waiting(self._database.dialect, waiting_for, workspace_id, fetch_limit),
-            "undelivered": _select_undelivered(waiting_for, workspace_filter, fetch_limit),
-        }
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             results = {name: connection.execute(statement).all() for name, statement in queries.items()}
@@ -95,6 +92,27 @@ class WaitReasonRepository(Repository):
             **{name: tuple(decode_readable(_stuck_from_row, rows[:limit])) for name, rows in results.items()},
             truncated=frozenset(name for name, rows in results.items() if len(rows) > limit),
         )
+
+
+@lru_cache(maxsize=16)
+def _build_stuck_queries(
+    dialect: str,
+    workspace_id: WorkspaceId | None,
+    *,
+    lease: timedelta,
+    unheeded_for: timedelta,
+    waiting_for: timedelta,
+    limit: int,
+) -> dict[str, Any]:
+    """Build a query for each field of a `Diagnosis`. The leader polls them, and building costs more than running."""
+    conditions = [] if workspace_id is None else [sessions.c.workspace_id == workspace_id]
+    return {
+        "silent": _select_stale_owners(lease, conditions, limit),
+        "unheeded": _select_overdue_stops(unheeded_for, conditions, limit),
+        "unkillable": _select_unkillable(dialect, conditions, limit),
+        "waiting": _select_long_waiting(dialect, waiting_for, workspace_id, limit),
+        "undelivered": _select_undelivered(waiting_for, conditions, limit),
+    }
 
 
 @cache

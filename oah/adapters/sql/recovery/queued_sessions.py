@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
+from functools import cache
 from typing import Any
 
 from sqlalchemy import Connection, select, text, update
@@ -156,6 +157,8 @@ class QueueRepository(Repository):
         )
 
     def _load_pending_runs(self, connection: Connection, ids: Sequence[str]) -> list[AcceptedRun]:
+        if not ids:
+            return []
         statement = (
             select(
                 *pick_columns(runs, RUN_COLUMNS), age_us(runs.c.due_at).label("age"), sessions.c.pool, sessions.c.agent
@@ -181,6 +184,7 @@ def _select_run_sessions(ids: Sequence[RunId]) -> Any:
     return select(runs.c.session_id).where(runs.c.id.in_(ids)).distinct()
 
 
+@cache
 def _select_queue_heads() -> Any:
     """Build a query for each session's lane and first eligible run, using probes of ix_runs_eligible."""
 

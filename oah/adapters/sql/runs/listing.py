@@ -23,6 +23,7 @@ MAX_SORTED_QUEUE = 1_000
 """Up to this many queued runs are sorted for a page. More are read in order from an index that all workspaces share."""
 
 
+@lru_cache(maxsize=256)
 def select_queued_count(workspace_id: WorkspaceId | None) -> Select[Any]:
     """Build a query that adds up the counters of queued runs in one workspace or in all."""
     total = select(func.coalesce(func.sum(workspace_counters.c.queued), 0))

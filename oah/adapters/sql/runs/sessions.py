@@ -9,7 +9,8 @@ from typing import Any
 
 from sqlalchemy import Connection, bindparam, func, insert, null, select, text, update
 
-from oah.adapters.sql.columns import MICROSECOND, from_us, in_values, now
+from oah.adapters.sql.columns import MICROSECOND, from_us, in_values, is_among, now
+from oah.adapters.sql.db.constant import Statement
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
@@ -66,6 +67,9 @@ def insert_session(connection: Connection, session: Session) -> None:
         "actor": session.actor,
     }
     connection.execute(insert(sessions).values(**values, state="open", holds={}, created_at=now()))
+
+
+_READ_AGENTS = Statement(select(sessions.c.id, sessions.c.agent).where(is_among(sessions.c.id, "ids")))
 
 
 class SessionRepository(Repository):
@@ -130,10 +134,7 @@ class SessionRepository(Repository):
 
     def get_session_agents(self, session_ids: Collection[SessionId]) -> dict[SessionId, str]:
         with self._database.read() as connection:
-            rows = connection.execute(
-                select(sessions.c.id, sessions.c.agent).where(in_values(connection, sessions.c.id, session_ids))
-            )
-            return {row.id: row.agent for row in rows}
+            return dict(self._database.statements(connection).execute(_READ_AGENTS, ids=session_ids)())
 
     def get_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
         with self._database.lookup() as sql:

@@ -11,13 +11,14 @@ from oah.core.model.dispatch.breaker import Breaker
 from oah.core.model.dispatch.group import Pause
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
+from oah.core.model.record import record
 from oah.core.model.scaling.pods import NewWorkers
 from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.home import SessionHome
 from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class WaitDetails:
     """State that can delay a queued run: its session, the runs ahead of it, and applicable caps and pauses."""
 
