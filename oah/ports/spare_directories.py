@@ -32,14 +32,14 @@ class Seed:
 
 
 class Claim(Protocol):
-    """The prepared files that one new session holds."""
+    """The spare directory's checkout and cached setup that are reserved for one new session."""
 
     @property
     def seed(self) -> Seed | None:
         """The checkout, if there is a current spare."""
 
     def move_index(self, top: Path) -> None:
-        """Give the clone that has taken the seed its index for snapshots, which saves reading its files."""
+        """Move the spare's snapshot index to the clone at `top`, so that a snapshot need not read the files again."""
 
     def find_setup(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
         """Return the trees of a cache entry by name, if they were unpacked in advance."""

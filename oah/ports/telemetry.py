@@ -39,7 +39,7 @@ class TotalsTelemetry(Protocol):
     """Exposes counters and histograms whose values are kept outside the process."""
 
     def set_totals(self, values: Mapping[Series, float]) -> None:
-        """Replace all such series at once."""
+        """Replace the values of all series that are kept outside the process, in one step."""
 
 
 class NullTelemetry:

@@ -47,7 +47,10 @@ _TRUST = re.compile(r"trust|approv|^allowed|^(en|dis)able.*mcp", re.IGNORECASE)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DividedSettings:
-    """The entries of one file. `mode` is the one that this file names."""
+    """The entries of a user's settings file, divided by whether they can approve a tool call.
+
+    `mode` is the permission mode that the file names.
+    """
 
     harmless: dict[str, Any]
     approving: dict[str, Any]
@@ -55,7 +58,10 @@ class DividedSettings:
 
 
 def divide_json_settings(settings: Json, *, root: str, project: str | None, endpoint: str) -> DividedSettings:
-    """Divide a `settings.json` in the directory `root`, and point the program at its own memory of the `project`."""
+    """Divide the entries of a `settings.json` into harmless ones and those that can approve a tool call.
+
+    `root` is the file's directory. The result also points the program at its own memory directory for the `project`.
+    """
     entries = {name: value for name, value in settings.items() if not _OWNED_JSON.fullmatch(name)}
     if endpoint in get_object(settings, "env"):  # The model follows its provider, which the session may not use.
         entries.pop("model", None)
@@ -75,7 +81,10 @@ def divide_json_settings(settings: Json, *, root: str, project: str | None, endp
 
 
 def divide_toml_settings(config: Json, *, root: str, servers: Collection[str]) -> DividedSettings:
-    """Divide a `config.toml` in the directory `root`, including its selected profile and the named MCP `servers`."""
+    """Divide the entries of a `config.toml` into harmless ones and those that can approve a tool call.
+
+    `root` is the file's directory. The result includes the file's selected profile and the named MCP `servers`.
+    """
     config = json.loads(json.dumps(config, default=str))  # TOML also has dates.
     config = merge_config(config, get_object(config, "profiles", get_text(config, "profile")))
     entries = {

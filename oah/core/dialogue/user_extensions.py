@@ -59,7 +59,7 @@ def list_server_variables(server: Json) -> list[str]:
 
 
 def has_own_permissions(subagent: str, *, is_toml: bool) -> bool:
-    """Return whether a subagent's definition could let it act without a question. If in doubt, it could."""
+    """Return whether a subagent's definition could let it act without asking for permission. True if in doubt."""
     if not is_toml:
         front_matter = _FRONT_MATTER.match(subagent)
         return _APPROVING_ENTRY.search(front_matter[1] if front_matter else subagent) is not None

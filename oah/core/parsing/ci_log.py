@@ -42,7 +42,10 @@ _TOOL_ERRORS = (
 _FIRST_ERROR = tuple(
     re.compile(f"^(?:{'|'.join(each)})", re.MULTILINE) for each in ((r"E {3}",), _TEST_REPORTS, _TOOL_ERRORS)
 )
-"""The patterns in order of preference. Tests that pass also log errors, and pytest's `E` can follow a long listing."""
+"""The patterns that find the first error in a CI log, in order of preference.
+
+The order matters because tests that pass also log errors, and pytest's `E` can follow a long listing.
+"""
 
 
 def excerpt_failure(log: str) -> str:

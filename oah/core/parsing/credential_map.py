@@ -81,7 +81,10 @@ _KEY_STRUCTURE = re.compile(
     ),
     re.DOTALL,
 )
-"""Lengths and algorithm identifiers, which all keys and certificates of one type share."""
+"""Matches the bytes of a private key that are not secret.
+
+These are lengths and algorithm identifiers, which all keys and certificates of one type share.
+"""
 
 
 def map_credentials(data: bytes) -> bytearray:

@@ -18,7 +18,10 @@ _FIELD = re.compile(
 _NETRC_PASSWORD = re.compile(r"(?<!\S)login\s+\S+\s+password\s+(\S+)")
 _PATTERNS = (_URL_PASSWORD, _USER_AND_TOKEN, _FIELD, _NETRC_PASSWORD)
 _ORDINARY = re.compile(r"[A-Za-z][a-z_.-]{0,14}|[A-Z_]{1,15}|-----BEGIN|(?:/|\$\{|https?://).*")
-"""Words, paths and placeholders. Masking the password `postgres` would flag every patch that names the database."""
+"""Matches the values that are too ordinary to mask: words, paths and placeholders.
+
+Masking the password `postgres` would flag every patch that names the database.
+"""
 
 
 def find_embedded_secrets(value: str) -> set[str]:

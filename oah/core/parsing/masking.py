@@ -20,7 +20,10 @@ _KEYWORD_SECRET = re.compile(
 )
 _PASSWORD_WITHOUT_HOST = re.compile(r"[^\[:/?]*:(?!\d*(?:[/?#,]|\Z))(.+)", re.DOTALL)
 _SCHEMES_WITH_USER_NAMES = ("postgres", "ssh")
-"""In other schemes, a single word before `@` is usually a token."""
+"""The URL schemes in which a single word before `@` is a user name.
+
+In other schemes, that word is usually a token.
+"""
 
 _URL_IN_TEXT = re.compile(r"\b[a-z][a-z0-9+._-]{0,40}://\S+", re.IGNORECASE)
 _SECRET_IN_TEXT = re.compile(r"""(password=|\bBearer (?=\S{16})|\boah(?:k_|r\.)(?=\w))(?:'[^']*'|[^\s&'"]+)""")

@@ -12,7 +12,10 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 MAX_COST = 4_000
-"""A value costs 1. The slowest plain schemas take about 0.1 s to compile."""
+"""The highest estimated cost of a schema that is compiled in a shared process.
+
+Each JSON value costs 1. The slowest schemas within this limit take about 0.1 s to compile.
+"""
 MAX_PATTERN_LENGTH = 200
 
 _SUBSCHEMA = frozenset({"items", "additionalProperties", "propertyNames", "not"})
@@ -28,13 +31,19 @@ _DATA = frozenset(
 )
 _REFERENCE = re.compile(r"#/(\$defs|definitions)/([\w.-]+)")
 _REPETITION = re.compile(r"(?<=[\w\].])\{(?:\d+,)?(\d+),?\}")
-"""A counted repetition of one character. That of a group could multiply others."""
+"""Matches a counted repetition of one character in a pattern, such as `a{3}`.
+
+A repeated group is not matched, because it could multiply the repetitions inside it.
+"""
 _ESCAPE_COST = 50
 _UNICODE_SYNTAX = re.compile(r"\\[pP]|\(\?[^:]")
 
 
 def is_plain(schema: Mapping[str, Any]) -> bool:
-    """Return whether a schema is plain. The work is bounded, whatever the schema's size and depth."""
+    """Return whether a schema is small and simple enough to compile in a shared process.
+
+    The work is bounded, whatever the schema's size and depth.
+    """
     pending: list[tuple[object, bool]] = [(schema, True)]
     cost = 0
     while pending:

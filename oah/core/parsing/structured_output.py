@@ -11,7 +11,10 @@ _MAX_ERROR_CHARACTERS = 500
 
 
 class Findings(NamedTuple):
-    """The first fault of a schema or a reply, and the first one when `format` is validated too."""
+    """The result of compiling a schema and validating a reply against it.
+
+    `error` is the first fault. `format_error` is the first fault when the `format` keyword is validated too.
+    """
 
     error: str | None = None
     format_error: str | None = None

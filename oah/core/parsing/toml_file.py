@@ -42,7 +42,7 @@ _STRING_OR_COMMENT = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
-"""A string may lack its end, so that an invalid file is also scanned only once."""
+"""Matches a TOML string or comment. A string may lack its end, so that an invalid file is also scanned only once."""
 _STATEMENT = re.compile(r"[ \t]*+(?P<header>\[*+)(?P<key>[^=\]]+)")
 _KEY_PART = re.compile(r"[^.\s]+")
 _MAX_CONFIG_KEY_PARTS = 64

@@ -13,7 +13,7 @@ from fractions import Fraction
 from typing import Any
 
 MAX_DURATION = timedelta(days=36_500)
-"""Keeps the result within the range of dates and system timers."""
+"""The longest duration that is accepted. It keeps the result within the range of dates and system timers."""
 
 _NUMBER = r"(\d{1,20}(?:\.\d{1,20})?|\.\d{1,20})"
 _DURATION_PART = re.compile(rf"{_NUMBER}\s*([a-z]+)\s*")

@@ -81,7 +81,10 @@ def parse_environment_file(name: str, text: str, *, with_places: bool = False) -
 
 
 def _list_entries(check: object) -> tuple[str, ...]:
-    """Return a list's entries, without the leading white space that the joined command has lost."""
+    """Return the commands of a `check` that is given as a list, or an empty tuple for any other value.
+
+    Leading white space is removed, as it is from the joined command.
+    """
     entries = list(dropwhile(lambda each: not each.strip(), check)) if isinstance(check, list) else []
     return (entries[0].lstrip(), *entries[1:]) if entries else ()
 

@@ -282,9 +282,9 @@ class WorkerRegistry(Protocol):
         ...
 
     def list_recent_workers(self) -> Sequence[WorkerReport]:
-        """Return a reading that the process shares, the oldest heartbeat first.
+        """Return the live workers' reports from this process's cache, the oldest heartbeat first.
 
-        It can be five seconds old, so recovery and scaling never use it.
+        The result can be five seconds old, so recovery and scaling never use it.
         """
         ...
 

@@ -474,7 +474,10 @@ class RunStore(Protocol):
 
     def get_run(self, run_id: RunId, workspace_id: WorkspaceId | None) -> Run: ...
     def has_used(self, workspace_id: WorkspaceId | None, *, pool: str | None = None, worker: str | None = None) -> bool:
-        """Return whether a stored attempt has had `worker`, or without one, whether a stored session has `pool`."""
+        """Return whether any stored attempt ran on `worker`.
+
+        Without `worker`, return whether any session has `pool`.
+        """
 
     def list_runs(self, where: RunFilter) -> Page[Run]:
         """List runs, newest first, without results and with inputs cut to `INPUT_EXCERPT_CHARS` + 1 characters."""

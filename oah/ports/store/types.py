@@ -131,7 +131,10 @@ class StartedRun:
     reason: StartReason
     event_number: int
     workspace_has_host_list: bool = True
-    """Read with the start, so that a run in a workspace without a list needs no further query."""
+    """Whether the workspace limits the hosts that its sessions may reach.
+
+    It is read with the start, so that a run in a workspace without a list needs no further query.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,11 @@ _HOST = re.compile(r"https?://([a-z0-9.-]+)(:\d+)?([/?#]|$)")
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """Where the program runs. The adapter `offers_bypass` of all permissions, except to root outside a sandbox."""
+    """The working directory and the home of the agent program.
+
+    `offers_bypass` says whether to offer a choice that bypasses all permissions. The ACP adapter offers it, except to
+    root outside a sandbox.
+    """
 
     cwd: str
     home: str

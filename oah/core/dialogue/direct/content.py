@@ -35,7 +35,7 @@ def build_form(questions: Sequence[ModelQuestion]) -> Json:
 
 
 def read_answers(response: Json, number: int) -> list[str]:
-    """Return the chosen labels and the free text that answer one question of that form."""
+    """Return the chosen labels and the free text that answer one question of a form from `build_form`."""
     key = f"question_{number}"
     chosen = get_list(response, "content", key) or [get_text(response, "content", key)]
     return [str(each) for each in (*chosen, get_text(response, "content", f"{key}_custom")) if each]

@@ -14,7 +14,7 @@ _MAX_CHARACTERS = 200
 
 @dataclass(slots=True)
 class ProgramIdentity:
-    """One process's latest statements. Each is empty until the program has made it."""
+    """The model and the version that an agent process has last reported. Each is empty until it is reported."""
 
     model: str = ""
     version: str = ""
@@ -29,7 +29,10 @@ class ProgramIdentity:
             self.fallback = get_text(update, "fallback") or self.fallback
 
     def take_model(self, log: TurnLog) -> str | None:
-        """Return an ended turn's model. Without a statement, it is that of the first call, which is no subagent's."""
+        """Return the model that an ended turn has used.
+
+        If the program has not reported one, this is the model of the first logged call, which is never a subagent's.
+        """
         fallback, self.fallback = self.fallback, ""
         logged = (call.requested_model or call.served_model for call in log.calls)
         return _clean(fallback or log.fallback_model or self.model or next(logged, ""))

@@ -16,7 +16,10 @@ SUBAGENT_FIELD = "bySubagent"
 _OUTCOMES = {"completed": StepOutcome.COMPLETED, "failed": StepOutcome.FAILED}
 _KINDS_WITH_INPUT = ("read", "edit", "search", "execute", "fetch")
 _MAX_STREAMED_CHARACTERS = 100_000
-"""Far more than a step keeps, so that a secret near its end is still whole when it is masked."""
+"""The most characters of a tool call's streamed output to collect.
+
+This is far more than a step stores, so that a secret near the stored text's end is still whole when it is masked.
+"""
 
 
 class StepLog:

@@ -31,11 +31,11 @@ class WorkerUse(StrEnum):
     FRESH = "fresh"
     SERVING = "serving"
     DELEGATING = "delegating"
-    """Its run has unfinished child runs, which need other workers."""
+    """The worker's run has unfinished child runs, which need other workers."""
     UNSAVED = "unsaved"
-    """Its session is idle, but it has the only current copy of the files."""
+    """The worker's session is idle, but the worker has the only current copy of the files."""
     SPENT = "spent"
-    """It accepts nothing any more, and can be deleted."""
+    """The worker accepts no more work, and can be deleted."""
 
     @property
     def has_session(self) -> bool:

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 QUERY_VARIABLE = "OAH_PROVIDER_QUERY"
 HEADERS_VARIABLE = "OAH_PROVIDER_HEADERS"
 MODEL_VARIABLE = "OAH_PROVIDER_MODEL"
-"""Names the default model, for a program that has no variable of its own for that.
+"""The environment variable that names the default model, for a program that has no variable of its own for that.
 
-The two variables above do the same for a query string and for headers.
+`QUERY_VARIABLE` and `HEADERS_VARIABLE` do the same for a query string and for headers.
 """
 
 

@@ -118,7 +118,10 @@ class ChangeTexts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileCopy:
-    """A repository's environment file, as the server had it at `commit` of `ref`. No file has an empty text."""
+    """A repository's environment file, as the server had it at `commit` of `ref`.
+
+    `text` is empty if the file does not exist.
+    """
 
     path: str
     text: str

@@ -30,7 +30,7 @@ class Need(Enum):
     """A program that a worker can start on its own, to find out whether its installation is broken."""
 
     PROGRAM = auto()
-    """The agent program. With such an error, it has not got its input."""
+    """The agent program. An error with this need occurs before the agent gets its input."""
     GIT = auto()
 
 

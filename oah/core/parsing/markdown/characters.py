@@ -1,4 +1,7 @@
-"""Remove the characters that a page does not show."""
+"""Remove invisible characters from the text of a forge's issues, comments and CI logs.
+
+These are the characters that a reader of the forge's web page does not see.
+"""
 
 from __future__ import annotations
 

@@ -168,7 +168,10 @@ class _VisibleWriter(Writer):
         return text
 
     def _drop_quoted(self, node: Node, text: str) -> str:
-        """Keep only the lines without a quote's marker. An answer directly below a quote continues its paragraph."""
+        """Remove a paragraph's quoted lines, and keep those that have no quote marker in the source.
+
+        Markdown parses an answer directly below a quote as a part of the quoted paragraph.
+        """
         if not _is_quoted(node):
             return text
         start, end = node.map or (0, 0)

@@ -15,7 +15,7 @@ from oah.core.parsing.markdown.writer import Parser, Writer, fence, hang, span, 
 
 MAX_CHARACTERS = 30_000
 _MAX_ESCAPED_CHARACTERS = 50_000
-"""With OAH's additions, a comment stays below GitHub's limit of 65,536."""
+"""The maximum length of an escaped text. With OAH's additions, a comment stays below GitHub's limit of 65,536."""
 CUT_NOTE = "\n\n(The rest is left out.)"
 
 _MENTION = re.compile(r"(?<![A-Za-z0-9])@(?!\u200b)(?!\s)")

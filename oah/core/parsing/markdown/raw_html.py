@@ -109,7 +109,10 @@ class RawHtml:
         return text
 
     def _read_unclosed(self, name: str) -> str:
-        """Mark a tag that was probably meant as text. Only a name from a fixed list cannot carry a hidden message."""
+        """Return the text that stands for an unclosed tag, which was probably meant as text.
+
+        Only a known formatting tag keeps its name, because any other name could carry a hidden message.
+        """
         if name in _FORMATTING:
             return f"<{name}>"
         self.lost_words = True

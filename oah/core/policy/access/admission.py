@@ -27,7 +27,10 @@ _CONTROL_CHARS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 MAX_PRIORITY = 100
 """Largest absolute priority. It must fit in the Redis score built by `lua/lib/session.lua`."""
 MAX_TYPED_LINE_BYTES = 4_000
-"""In canonical mode, Linux terminals silently truncate lines at 4,095 bytes."""
+"""The longest line that may be typed into an agent.
+
+In canonical mode, Linux terminals silently truncate lines at 4,095 bytes.
+"""
 
 
 @dataclass(frozen=True, slots=True)

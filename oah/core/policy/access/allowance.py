@@ -54,7 +54,11 @@ A second descriptor is for a file, or for the connection to a worker or a forge.
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """The open part and the reserve of one resource."""
+    """How much of one resource, such as threads, an API process has for requests that stay open.
+
+    Any workspace may fill the `open` part. A workspace gets a place in the `reserve` only while it holds less than
+    remains free.
+    """
 
     open: int
     reserve: int

@@ -250,7 +250,10 @@ class Withdrawal(Enum):
 
     NONE = auto()
     PORTABLE = auto()
-    """All but those whose only files are on this host. They would lose their files, which is worse than a failure."""
+    """The worker gives up all sessions except those whose only files are on this host.
+
+    Those sessions would lose their files, which is worse than a failure.
+    """
     ALL = auto()
 
 

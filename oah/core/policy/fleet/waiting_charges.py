@@ -27,7 +27,11 @@ class ClaimLimit:
 
 
 def compute_charges(waiting: Mapping[WorkspaceId, int], limit: int) -> dict[WorkspaceId, int]:
-    """Return the charge of each workspace that has one, given the number of its waiting runs."""
+    """Return how many idle slots each workspace's new runs must leave free on a worker.
+
+    `waiting` has each workspace's number of waiting runs, and `limit` is the worker's limit for such runs. Workspaces
+    with a charge of zero are left out.
+    """
     charges = {
         workspace_id: count_excess_waiting(sum(other for other in waiting.values() if other <= own), limit)
         for workspace_id, own in waiting.items()
@@ -38,7 +42,7 @@ def compute_charges(waiting: Mapping[WorkspaceId, int], limit: int) -> dict[Work
 def limit_claim(
     charges: Mapping[WorkspaceId, int], with_parents: Collection[WorkspaceId], *, idle: int, weight: int, reserve: int
 ) -> ClaimLimit:
-    """Limit a claim so that no workspace can get more than its room.
+    """Limit a claim so that each workspace leaves free the number of idle slots that `charges` gives for it.
 
     The subagents of a workspace `with_parents` may use every idle slot, because those parents wait for them.
     """

@@ -16,7 +16,10 @@ from oah.errors import Forbidden
 
 
 def require_reach(sender: Sequence[Session], recipient: Sequence[Session]) -> None:
-    """Raise Forbidden `message_refused` unless an agent may message a session. Both arguments are lineages."""
+    """Raise Forbidden `message_refused` unless an agent may message a session.
+
+    Each argument lists a session and then its ancestors.
+    """
     if not {each.id for each in sender}.isdisjoint(each.id for each in recipient):
         return
     if any(AUTOMATIC_REVIEW in each.options or NEEDS_RELEASE in each.options for each in sender):
@@ -27,9 +30,11 @@ def require_reach(sender: Sequence[Session], recipient: Sequence[Session]) -> No
 
 
 def find_covering_run(line: Iterable[Run], recipient: Sequence[Session]) -> RunId | None:
-    """Return the nearest run in the recipient's lineage, given the sending run and then its ancestors.
+    """Return the run that covers a message, which becomes the parent of any wake that the message causes.
 
-    A covered wake passes its own parent on, so that a conversation does not deepen the tree.
+    `line` has the sending run and then its ancestors. The result is the first of them that belongs to the recipient's
+    session or to one of its ancestors. A wake that has a parent is skipped, so that a conversation does not deepen the
+    tree of runs.
     """
     session_ids = {each.id for each in recipient}
     candidates = (run for run in line if run.kind is not RunKind.WAKE or run.parent_run_id is None)

@@ -211,7 +211,10 @@ def _find_start(since: datetime, failure_times: Iterable[datetime]) -> datetime:
 
 
 def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[DetectedProblem]:
-    """Yield the faults that workers report about themselves. A busy worker's high load or memory is none."""
+    """Yield the faults that workers report about themselves.
+
+    High load or memory use does not count as a fault while the worker is busy.
+    """
     serving = [each for each in workers if not (each.cordoned or each.draining)]
     severity = Severity.ERROR if all(each.pressure for each in serving) else Severity.WARNING
     for worker in serving:

@@ -46,7 +46,10 @@ class CallerKeys:
     original: Original | None = None
 
     def for_child(self, child: Session) -> CallerKeys:
-        """Return what a lead's child gets: its own program's key, rules and settings. A clean lead's child is clean."""
+        """Return the keys, rules and settings for a lead's child, which are those of the child's own agent program.
+
+        If the lead runs without the user's environment, so does the child.
+        """
         own = self.delegates.get(child.lane.profile, self)
         return CallerKeys(
             caller=replace(own.caller, session_id=child.id),

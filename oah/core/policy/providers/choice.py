@@ -77,7 +77,9 @@ class UserProvider:
         return exported if are_addresses and self.rules.endpoint in overriding else configured
 
     def choose_again(self, names: Iterable[str], passed: Collection[str]) -> ProviderChoice:
-        """Combine the sources for a session that exists. It need not have the `loaded` variables.
+        """Choose the provider for an existing session.
+
+        The session need not store the `loaded` variables, which the agent reads from its own settings.
 
         Args:
             names: The session's variables.

@@ -20,9 +20,10 @@ class TurnPricer:
     configured: Collection[str] = ()
 
     def complete(self, reported: Usage, calls: Sequence[ModelCall]) -> Usage:
-        """Return a turn's usage with the best cost, and with the number of tokens that have no price.
+        """Return a turn's usage with its cost, and with the number of tokens that have no price.
 
-        A program's estimate for its maker's models stands, because it includes calls that the log leaves out.
+        The cost is computed from `calls`. The agent program's own estimate is kept instead if it used only its maker's
+        models and no administrator has priced them. That estimate includes calls that the program's log leaves out.
         """
         is_configured = any(
             name in self.configured for call in calls for name in (call.requested_model, call.served_model)

@@ -63,7 +63,10 @@ class Text:
         return _BY_CALLER * self.by_caller + _digest(self.value)
 
     def replaces(self, current: str, mark: str) -> bool:
-        """Return whether to replace the `current` text, where OAH last wrote the one with this mark."""
+        """Return whether this text should replace the `current` one on the forge.
+
+        `mark` identifies the text that OAH last wrote there, and so shows whether a person has edited it since.
+        """
         if not self.by_caller:
             return mark == _digest(current)
         is_unedited = mark.removeprefix(_BY_CALLER) == _digest(current)

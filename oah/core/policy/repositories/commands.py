@@ -121,7 +121,10 @@ def _may_end_early(entries: Sequence[str]) -> bool:
 
 
 def _choose_actions(lines: Sequence[str], entries: Sequence[str]) -> list[_Action]:
-    """Return each line's action. The last line needs none, because its status is the script's."""
+    """Return, for each line of a command, whether its failure ends the script, is only reported or is not tested.
+
+    The last line needs no test, because its exit status is the script's.
+    """
     starts = set(accumulate(each.count("\n") + 1 for each in entries))
     code = [index for index, line in enumerate(lines) if line.strip() and not line.lstrip().startswith("#")]
     actions: list[_Action] = ["none"] * len(lines)

@@ -49,7 +49,8 @@ def follow(
 def for_fork(source: Session) -> SessionOptions:
     """Return the options of a fork, which never pushes to the branch or the pull request of its source.
 
-    Its pushes are not held, because no issue could release them and only a key can create it. It belongs to no change.
+    The fork's pushes never wait for a writer's release, because it has no issue on which to give one, and only an API
+    key can create it. The fork also does not belong to its source's change.
     """
     option, checkout = source.options.get("repository"), source.checkout
     if not isinstance(option, dict):

@@ -147,7 +147,10 @@ def file_fix_prompt(mistake: str) -> str:
 
 
 def describe_broken_file(path: str) -> str:
-    """Warn the reviewer. The mistake is not quoted, because the agent controls its text."""
+    """Write the pull request's warning that the change makes the environment file `path` invalid.
+
+    The mistake is not quoted, because the agent controls its text.
+    """
     return f"**Warning:** `{path}` is not valid in this change. Merging it stops all sessions of this repository."
 
 

@@ -17,7 +17,7 @@ from oah.core.policy.providers.resolution import resolve_provider
 
 _SHELL_STATE = frozenset({"_", "PWD", "OLDPWD", "SHLVL", "PS1", "PS2", "PS4"})
 _MIN_REPLACED_CHARACTERS = 6
-"""A shorter value may occur in another one by chance."""
+"""The shortest session value that is replaced inside a longer text. A shorter one may occur there by chance."""
 
 
 def is_forbidden(name: str, rules: ProviderRules | None, session_env: Mapping[str, str]) -> bool:

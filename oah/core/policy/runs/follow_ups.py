@@ -37,7 +37,11 @@ class FollowUps:
         self._corrections = 0
 
     def take(self, schema_error: str | None) -> FollowUp | None:
-        """Return the turn to send after a reply. A reason comes first, because it may change the work."""
+        """Return the next follow-up turn to send after a reply, or None if none is due.
+
+        A user's reasons for refusing tool calls come before a correction for `schema_error`, because they may change
+        the work.
+        """
         if self.reasons:
             text = explain_refusals(self.reasons)
             self.reasons.clear()

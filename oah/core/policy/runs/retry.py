@@ -42,7 +42,10 @@ OPT_IN_RETRY_CODES = frozenset(
 )
 """Codes retried only if listed in `on`, because another attempt would probably fail or take as long again."""
 PUBLISH_PACED = "publish_paced"
-"""A change's run gives up its slot until the forge's limits allow its publication. Every policy retries that."""
+"""Error code of a change's run that gives up its slot until the forge's rate limits allow it to publish.
+
+Every retry policy retries this code.
+"""
 UNATTENDED_RETRIES = {
     "max_retries": 10,
     "retry": {

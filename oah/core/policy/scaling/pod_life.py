@@ -36,9 +36,9 @@ class Disk(Enum):
 
     SAVED = auto()
     AHEAD = auto()
-    """It may have changes of an attempt that took no snapshot, and the record does not say so yet."""
+    """The disk may have changes of an attempt that took no snapshot, and the record does not say so yet."""
     UNSAVED = auto()
-    """The record names it as the only current copy."""
+    """The session's record names this disk as the only current copy."""
     OBSOLETE = auto()
     """The record names another disk, or none."""
 
@@ -126,9 +126,10 @@ def decide(use: WorkerUse, session: Leased | Idle | Deleted) -> Step:
 
 
 def locate(home: SessionHome | None, arrival: Arrival | None) -> SessionHome | None:
-    """Return the record that describes a lost attempt's files.
+    """Return the record of where a session's files are after a lost attempt.
 
-    SQL learns of a new disk only with its first save. Until any worker has saved, the disk of the arrival is current.
+    `home` is the record in SQL, which learns of a new disk only with its first save. If no worker has saved since the
+    `arrival`, the files are on the disk where that turn began.
     """
     if arrival is not None and _identify_save(home) == _identify_save(arrival.previous):
         return arrival.here

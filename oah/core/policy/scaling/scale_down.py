@@ -101,7 +101,10 @@ def can_remove(member: Member, rules: ScaleDownRules, *, owns: bool, has_run: bo
 
 
 def list_spent(members: Sequence[Member], rules: ScaleDownRules) -> list[str]:
-    """Return the single-use workers to replace. One that a scale-down has selected is left to it for a while."""
+    """Return the names of the single-use workers that have finished their session and must be replaced.
+
+    A worker that a scale-down has selected is left out until `rules.patience` has passed.
+    """
     spent = (member for member in members if member.use is WorkerUse.SPENT)
     return [member.name for member in spent if member.removal is None or member.chosen >= rules.patience]
 

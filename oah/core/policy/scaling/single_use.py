@@ -34,8 +34,9 @@ def adapt_scaling(
 ) -> tuple[sizing.Signals, sizing.SizingRules]:
     """Return the inputs of the scaling policy for a single-use pool. `begun_ready` counts `BEGUN_CLASSES`.
 
-    If waiting parents fill the pool, it may have one worker more than those that cannot finish by themselves.
-    Unsaved workers leave room for one more while there is work, up to twice the maximum.
+    The pool may exceed its maximum in two cases. If workers wait for child runs, it may have one worker more than the
+    number that wait or keep unsaved files. If workers that keep unsaved files fill the pool, it may have one more while
+    there is work, up to twice the maximum.
     """
     counts = Counter(use for use in uses if use is not None)
     taken = max(sum(count for use, count in counts.items() if use.has_session), signals.running)

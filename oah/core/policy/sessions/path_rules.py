@@ -30,7 +30,11 @@ class Original:
     directory: str = ""
 
     def locate_in(self, top: str) -> tuple[str, str]:
-        """Return the user's checkout and its copy `top`. A path through a link may lead only to the subdirectory."""
+        """Return a directory of the user and the matching directory in the session's copy, whose root is `top`.
+
+        Normally these are the roots of both checkouts. If `path` leads through a link and does not show its root, they
+        are the subdirectories instead.
+        """
         path, below = self.path.rstrip("/"), f"/{self.directory}".rstrip("/")
         return (path.removesuffix(below), top) if path.endswith(below) else (path, top + below)
 
@@ -78,7 +82,10 @@ def restricts_editing(rules: Iterable[str], path: str, *, cwd: str) -> bool:
 
 
 def _resolve(pattern: str, cwd: str) -> _Segments | None:
-    """Return a pattern from the root, or None for one that has a separate absolute form."""
+    """Resolve a rule's pattern against `cwd`, and return its segments from the file system's root.
+
+    Returns None for a pattern that starts with `~` or a single `/`, because it has a separate absolute form.
+    """
     if pattern.startswith("//"):
         return _split(pattern)
     if pattern.startswith(("/", "~")):
@@ -88,7 +95,7 @@ def _resolve(pattern: str, cwd: str) -> _Segments | None:
 
 
 def _split(path: str) -> _Segments:
-    """A run of `**` becomes one, because matching descends once for each."""
+    """Split a path pattern into segments. Consecutive `**` are merged, because matching recurses once for each."""
     names = posixpath.normpath(f"/{path}").split("/")
     return tuple(name for before, name in pairwise(names) if name and not name == before == "**")
 

@@ -135,7 +135,10 @@ def _list_needed(lifetime: Lifetime, demand: Demand) -> set[str]:
 
 
 def _list_warm(lifetime: Lifetime, demand: Demand, needed: Set[str]) -> set[str]:
-    """Return the most recently used pools. A shared pool is kept only if its other sessions may run here too."""
+    """Return the recently used pools to keep serving although they have no work.
+
+    A shared pool is kept only if its other sessions may run here too.
+    """
     if isinstance(lifetime, WithCommand) or demand.ending is not None:
         return set()
     recent = [

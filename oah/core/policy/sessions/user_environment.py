@@ -36,7 +36,10 @@ _SHELL_STATE = re.compile(
     r"_|PWD|OLDPWD|SHLVL|COLUMNS|LINES|COLORTERM|WINDOWID|STY|(GPG|SSH)_TTY"
     r"|(TERM|TMUX|ZELLIJ|KITTY|WEZTERM|ALACRITTY|KONSOLE|GNOME_TERMINAL|VTE|WT|ATUIN|STARSHIP)(_.*)?"
 )
-"""These describe one terminal or prompt. The agent has its own terminal, and each change would restart it."""
+"""Matches the environment variables that describe the user's terminal or shell prompt, which are not inherited.
+
+The agent has its own terminal, and each change would restart the agent.
+"""
 
 
 def is_credential(name: str, value: str) -> bool:

@@ -23,7 +23,10 @@ _LATE = timedelta(minutes=10)
 
 
 def has_new_commit(view: ThreadView) -> bool:
-    """Return whether the head commit has to be considered. `track` then needs to know if the author is a writer."""
+    """Return whether the head commit of a pull request may need an automatic review.
+
+    `track` then needs to know if the author is a writer.
+    """
     trigger, known, item = view.trigger, view.thread.automatic, view.item
     if trigger is None or view.thread.review is not None or not _is_reviewable(view):
         return False
@@ -33,12 +36,15 @@ def has_new_commit(view: ThreadView) -> bool:
 
 
 def predates_trigger(view: ThreadView) -> bool:
-    """Return whether the pull request was opened before the trigger was set, and no earlier head of it is known."""
+    """Return whether the pull request was opened before automatic reviews were turned on, and is not yet tracked."""
     return view.thread.automatic is None and view.trigger is not None and view.item.created_at < view.trigger.since
 
 
 def track(view: ThreadView) -> Action | None:
-    """Keep the due review on the latest commit, and drop it once the pull request needs none."""
+    """Update the record of a pull request's pending automatic review, or return None if it is up to date.
+
+    The pending review follows the latest commit, and is dropped once the pull request needs no review.
+    """
     thread, item = view.thread, view.item
     known = thread.automatic
     if thread.review is not None:

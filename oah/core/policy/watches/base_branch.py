@@ -26,7 +26,11 @@ def choose(view: ThreadView, requests: Sequence[Request]) -> str | None:
 
 
 def change(view: ThreadView) -> Action | None:
-    """End an idle session whose issue now has another base, or refuse a base that a pull request overrides."""
+    """Handle a request for another base branch.
+
+    An issue's idle session is ended, so that a new one starts from that branch. If a pull request already exists, its
+    base applies and the request is refused.
+    """
     thread, session = view.thread, view.session
     if thread.run_id is not None or (thread.is_live and session.busy) or not (requests := view.requests):
         return None

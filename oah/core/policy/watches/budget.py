@@ -49,7 +49,10 @@ _SESSION_REQUESTS = 150
 """Reviews also leave this many requests for each working session and hour until the reset."""
 _MAX_SESSION_SHARE = 0.55
 _KEPT_CONTENT_SHARE = 0.5
-"""This leaves room for the reviews that have started, and for comments that an earlier leader or a worker has made."""
+"""The share of the forge's limit on creating content that must remain for an automatic review to start.
+
+This leaves room for the reviews that have started, and for comments that an earlier leader or a worker has made.
+"""
 
 
 def find_shortage(quotas: Iterable[Quota], priority: Priority, now: datetime, *, working: int = 0) -> Quota | None:

@@ -14,7 +14,10 @@ from oah.core.policy.watches.view import Record, Submit, ThreadView
 
 
 def is_halted(view: ThreadView, requests: Sequence[Request]) -> bool:
-    """Return whether the change allows no run now. A writer's command works unless it would publish a preview."""
+    """Return whether the change that opened this pull request forbids a run now.
+
+    A writer's explicit command is allowed, unless it would publish a preview: work that no person has asked to publish.
+    """
     rules = view.session.change
     if rules is None:
         return False
@@ -31,7 +34,10 @@ def report_wait(view: ThreadView) -> Record | None:
 
 
 def postpone_refused(view: ThreadView) -> Record | None:
-    """Make the causes of a run due again if a preview was queued just before it, so that the worker refused it."""
+    """Mark a run's requests as unhandled again if the worker refused the run because of a preview.
+
+    A preview is a change's work that no person has asked to publish. It can be queued just before the watch's run.
+    """
     thread, result = view.thread, view.session.run
     if result is None or thread.unfinished is None or not result.error.startswith(UNAPPROVED):
         return None
@@ -42,7 +48,11 @@ def postpone_refused(view: ThreadView) -> Record | None:
 
 
 def apply_rules(view: ThreadView, action: Submit) -> Submit:
-    """Give a run the change's rules. A script would execute the prompt, so the watch's agent takes over."""
+    """Add to a submit the rules of the change that opened the pull request.
+
+    If the change runs a script, its session would execute the prompt as code. The run then gets a new session with the
+    watch's agent.
+    """
     rules = view.session.change
     if rules is None or not rules.is_script:
         return replace(action, change=rules)

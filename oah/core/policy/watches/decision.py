@@ -204,7 +204,7 @@ def _collect_result(view: ThreadView) -> Action | None:
 
 
 def _conclude(thread: Thread, result: RunResult | None) -> Unfinished | None:
-    """Return what is left to retry after a run."""
+    """Return the thread's unfinished work after a run has ended, which `/oah retry` can repeat, or None."""
     unfinished = thread.unfinished
     if unfinished is None or unfinished.state == "stopped" or thread.has_automatic_run:
         return unfinished

@@ -27,7 +27,10 @@ _COMMIT_PATHS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Delivery:
-    """The subjects of a delivery. `project` is the forge's ID of the repository, and `branch` was pushed to."""
+    """The repository, item, commit and branch that a webhook from a forge names.
+
+    `project` is the forge's ID of the repository, and `branch` is the branch that was pushed to.
+    """
 
     project: str | None = None
     item: ItemRef | None = None

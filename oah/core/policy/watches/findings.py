@@ -20,7 +20,7 @@ from oah.core.policy.watches.view import digest
 _MAX_LINE_COMMENTS = 50
 _MAX_FINDING_CHARACTERS = 10_000
 _MAX_SUMMARY_CHARACTERS = 60_000
-"""GitHub's limit for a comment is 65,536."""
+"""The maximum length of a review's summary. GitHub's limit for a comment is 65,536."""
 _NOTICE_CHARACTERS = 100
 _DISTINCTIVE_CHARACTERS = 12
 """A shorter line, such as a closing brace, is recognized together with the line above it."""
@@ -47,7 +47,10 @@ class _Place:
 
 
 def place(draft: ReviewDraft, key: str, item: Item, diffs: Sequence[FileDiff]) -> PlacedReview:
-    """Divide a review between the diff and the summary. A finding that the forge already shows is only counted."""
+    """Divide a review's findings between comments on lines of the diff and the summary.
+
+    A finding that the forge already shows is only counted.
+    """
     comments: list[LineComment] = []
     others: list[Finding] = []
     repeated = 0
@@ -164,7 +167,10 @@ def _sort(findings: Sequence[Finding]) -> list[Finding]:
 
 
 def _find_place(finding: Finding, files: Mapping[str, FileDiff]) -> _Place | None:
-    """Return those of a finding's lines that the last hunk with any of them shows."""
+    """Return the place in the diff for a finding's comment, or None if the diff shows none of its lines.
+
+    If the lines span several hunks, only those in the last hunk are used.
+    """
     path = posixpath.normpath(finding.path).lstrip("/")
     file = files.get(path) or (files.get(path[2:]) if path.startswith(("a/", "b/")) else None)
     if file is None or not finding.last:

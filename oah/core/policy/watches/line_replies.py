@@ -30,7 +30,10 @@ def list_discussions(requests: Sequence[Request]) -> dict[str, str]:
 
 
 def list_notes(thread: Thread, result: RunResult) -> list[Note]:
-    """Split a run's answer into its replies in review threads and the rest. A reply to any other number stays there."""
+    """Split a run's answer into the comments to post: one for each review thread that it answers, and one for the rest.
+
+    A reply that names an unknown comment number stays in the rest.
+    """
     answers: dict[str, list[str]] = {}
 
     def take(found: re.Match[str]) -> str:

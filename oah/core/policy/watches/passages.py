@@ -59,7 +59,7 @@ class Passage:
 
     @property
     def instructs(self) -> bool:
-        """Whether a writer stands behind it, so that its attachments and references are followed."""
+        """Whether a user with write access stands behind the text, so its attachments and references are followed."""
         return self.origin in ("writer", "approved")
 
     def write(self) -> str:
@@ -98,7 +98,10 @@ def read_description(item: Item, asked_at: datetime) -> Description:
 def is_unchanged_since(
     asked_at: datetime, item: Item, revisions: Sequence[Revision], writers: Collection[Person]
 ) -> bool:
-    """Return whether no outsider is known to have changed a writer's description, and nobody an outsider's."""
+    """Return whether an item's description has had no untrusted edit since `asked_at`.
+
+    If the author has write access, edits by writers and by unknown editors are accepted. Otherwise no edit is.
+    """
     later = requests.list_later_revisions(asked_at, revisions)
     return all(item.author in writers and (each.editor is None or each.editor in writers) for each in later)
 

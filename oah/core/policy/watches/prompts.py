@@ -190,7 +190,10 @@ def _describe_deletions(item: Item, passages: Sequence[Passage], received: Mappi
 
 
 def _mark_edit(passage: Passage) -> str:
-    """Name the text that a passage replaces. The count of withheld comments needs no name."""
+    """Return the prefix that tells the agent which earlier description or comment an edited passage replaces.
+
+    It is empty for the passage that counts withheld comments.
+    """
     if passage.key == "description":
         return f"[Replaces the earlier title and description of {passage.ref}] "
     comment = name_comment(passage.key)

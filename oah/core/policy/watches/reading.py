@@ -25,7 +25,7 @@ _LONGEST_CHECK = timedelta(hours=2)
 
 
 def has_duties(thread: Thread) -> bool:
-    """Return whether an active thread has a step left that does not wait for any change."""
+    """Return whether a thread has a pending action, such as a comment to post, that needs no new event to proceed."""
     pending = (thread.outbox, thread.orders, thread.posting_until, thread.refused_since, thread.reviewer)
     return any(pending) or bool(thread.resolving) or (thread.ended is not None and not thread.awaits_review)
 
@@ -42,7 +42,10 @@ def digest_local_state(session: SessionMark | SessionFacts | None, linked: Threa
 
 
 def differs(thread: Thread, summary: PullSummary | None) -> bool:
-    """Return whether a pull request must be read after a survey. Without a summary, it always must."""
+    """Return whether a pull request's summary has changed since its last full read, so that it must be read again.
+
+    The result is always true if there is no summary.
+    """
     if summary is None or thread.seen is None or thread.seen.summary != _digest_summary(summary):
         return True
     return summary.conflicts is not None and summary.conflicts != (thread.conflict is not None)
@@ -67,7 +70,10 @@ def find_next_delay(view: ThreadView) -> timedelta | None:
 
 
 def record_read(view: ThreadView, local_state: str | None, summary: PullSummary | None) -> Seen:
-    """Describe a finished read. Both arguments date from before it, so a change during the read causes another."""
+    """Return the record of the state that a finished read of an issue or pull request has covered.
+
+    `local_state` and `summary` date from before the read, so a change during the read causes another read.
+    """
     covered = _digest_summary(summary) if summary and find_next_delay(view) is None else None
     return Seen(local_state, view.item.head, view.item.base, covered)
 

@@ -17,7 +17,10 @@ from oah.core.parsing.forge_text import prose_lines, visible_text
 
 _COMMAND = re.compile(r"^ {0,3}/oah(?:[\s,:]|$)", re.IGNORECASE | re.MULTILINE)
 _PREFIX = r"(?:/oah|@[\w.-]+(?:\[bot\])?)"
-"""A line that starts with a mention is matched against the commands only if it mentions OAH."""
+"""Matches the start of a command: `/oah` or a mention.
+
+A line that starts with a mention is matched against the commands only if it mentions OAH.
+"""
 _CONTROL = re.compile(
     rf"{_PREFIX}[\s,:]+(?:(stop|retry|yes|no)[.!\s]*$|(review|answer)(?:[\s,:.!]|$))", re.IGNORECASE | re.ASCII
 )
@@ -26,7 +29,10 @@ _RELEASE = re.compile(rf"{_PREFIX}[\s,:]+push\s+`?([0-9a-f]{{7,64}})`?\.?", re.I
 _CODE_SPAN = re.compile(r"`+[^`]*`+")
 _MARKER = re.compile(MARKER_START + r"(?P<key>[\w.-]+)(?: (?P<digest>\w+))? -->")
 _CLOCK_STEP = timedelta(seconds=1)
-"""A forge can record a request and the update that it causes in consecutive seconds."""
+"""The tolerance when deciding whether an edit came after a request.
+
+A forge can record a request and the update that it causes in consecutive seconds.
+"""
 DESCRIPTION_KEY = "description"
 
 Command = Literal["prompt", "stop", "retry", "yes", "no", "answer", "review"]

@@ -56,7 +56,7 @@ def finish(view: ThreadView) -> Action | None:
 
 
 def is_posting(view: ThreadView) -> bool:
-    """Return whether a review is not yet on the forge, from which the next run's prompt takes it."""
+    """Return whether a finished review still waits to be posted. The next run's prompt reads it from the forge."""
     return any(each.key.startswith("review-") and each.key not in view.refused for each in view.thread.outbox)
 
 
@@ -70,7 +70,10 @@ def needs_diff(view: ThreadView) -> bool:
 
 
 def collect(view: ThreadView, review: Review, result: RunResult) -> Record:
-    """Put a finished review into the outbox, or only into the status if nobody has asked and it has nothing new."""
+    """Record a finished review, and queue it in the thread's outbox to be posted.
+
+    An automatic review that has no new finding appears only in the status comment.
+    """
     thread = view.thread
     reply = read_review(result.reply, result.earlier)
     is_complete = result.status is RunStatus.COMPLETED

@@ -99,7 +99,10 @@ def _describe_choices(thread: Thread, result: RunResult) -> str:
 
 
 def write_hold(hold: Hold) -> str:
-    """Write the comment that shows held work. It is apart from the reply, so that both fit a forge's limit."""
+    """Write the comment that shows a commit whose push waits for a writer's approval.
+
+    It is separate from the agent's reply, so that each fits the forge's limit on a comment's size.
+    """
     files = defuse(hold.files, _MAX_NAMES_CHARACTERS)
     reason = f"it changes sensitive files: {files}" if files else "it has changed since its release"
     patch = fence(hold.patch, "diff")

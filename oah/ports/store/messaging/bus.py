@@ -154,7 +154,7 @@ class Outbox(Protocol):
         """Give up on messages whose deadline passed before they were first sent."""
 
     def postpone(self, batch: ClaimedBatch, error: OahError, delay: timedelta) -> None:
-        """Schedule a batch's retry and return its attempt, because the broker was unavailable."""
+        """Schedule a batch's retry without counting this attempt, because the broker was unavailable."""
 
     def mark_failed(self, batch: ClaimedBatch, error: OahError, delay: Callable[[int], timedelta | None]) -> None:
         """Schedule each row's retry after `delay(attempts)`, or move it to the DLQ if that is None."""
@@ -170,7 +170,10 @@ class Inbox(Protocol):
         """Return the messages of one kind with these correlation ids."""
 
     def find_targets(self, request_ids: Collection[str]) -> dict[str, str | None]:
-        """Return the target of each stored request. One that may return with another key does not count."""
+        """Return the target of each stored request.
+
+        A request that was refused as unauthorized is left out, because it may be sent again with another key.
+        """
 
     def ready(self) -> list[InboxMessage]:
         """Return the oldest RECEIVED messages whose route is neither leased nor deferred."""
