@@ -36,7 +36,7 @@ class DispatchRules:
     max_retries: int
     delay: Callable[[int], timedelta]
     waits_for: Collection[str] = OUTAGE_CODES
-    """Error codes that use no attempt."""
+    """Error codes for which a failed send is postponed without counting as an attempt."""
 
 
 class Dispatcher:

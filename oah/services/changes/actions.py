@@ -28,9 +28,11 @@ _STOP_POLL_SECONDS = 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangeActions:
-    """One caller's actions on the members that match `patterns`, or on all. A dry run changes nothing.
+    """Applies one caller's actions, such as publish, stop or close, to the change `name`.
 
-    Methods raise `NotFound` for an unknown change, or `InvalidRequest` for a pattern that matches no member.
+    A member is one repository of the change. Each action covers the members that match `patterns`, or all members if
+    there are no patterns. A dry run changes nothing. Methods raise `NotFound` for an unknown change, or
+    `InvalidRequest` for a pattern that matches no member.
     """
 
     store: Store
@@ -130,7 +132,11 @@ class ChangeActions:
         return self._apply(self._select(), act)
 
     def _close(self, task: Task, member: Member) -> Report:
-        """Wait for the end of a cancelled run, because it may still open a pull request."""
+        """Stop the change's work in one repository, and close its pull request and sessions.
+
+        While a cancelled run is still stopping, the result is `DEFERRED`, because that run may still open a pull
+        request.
+        """
         if task.state.is_unfinished or not member.is_stopped:
             self._halt(member)
             task = self._read(member.key)
@@ -162,7 +168,11 @@ class ChangeActions:
         return url
 
     def _halt(self, member: Member) -> None:
-        """Turn repairs off before the runs are read. A watch submits first and checks afterwards, so none escapes."""
+        """Turn off automatic repairs for one repository of the change, and then cancel its runs.
+
+        The order matters. A watch submits a repair run first and checks the stop flag afterwards, so either this method
+        or the watch sees each new run.
+        """
         if not self.dry_run:
             self.store.changes.set_stopped(member.key, is_stopped=True)
             self.submitter.cancel_runs(self._read(member.key), by=self.by)
@@ -175,7 +185,7 @@ class ChangeActions:
             self.store.watches.name_items(watch.id, [ItemRef(ItemKind.PULL_REQUEST, number)])
 
     def _requeue_runs(self, last: Run) -> None:
-        """Requeue a run. A stop can cancel several prompts, which all return in their order."""
+        """Requeue a session's last run, and the earlier runs that were cancelled with it, in their original order."""
         if self.dry_run:
             return
         newest = self.store.runs.list_runs(RunFilter(session_id=last.session_id, limit=_MAX_REQUEUED_RUNS)).items

@@ -25,7 +25,11 @@ class Batches:
     telemetry: Telemetry
 
     def apply(self, names: Sequence[str], act: Callable[[str], Report], *, dry_run: bool) -> list[Report]:
-        """Report on each repository, and defer those for which no time is left. Raises `Unavailable`."""
+        """Call `act` for each repository in `names`, and return one report for each.
+
+        Once the batch's time limit has passed, the remaining repositories are reported as `DEFERRED`. Raises
+        `Unavailable`.
+        """
         deadline = self.clock.monotonic() + _MAX_SECONDS
         reports = [
             _contain(name, act) if not index or self.clock.monotonic() < deadline else Report(name, Result.DEFERRED)

@@ -65,7 +65,8 @@ class ChangeFirings:
     def advance(self, schedule_id: str | None = None, *, should_continue: Callable[[], bool] = lambda: True) -> bool:
         """Start the next repositories of the pending firings. Return whether more can start at once.
 
-        The firing of one named schedule gets the whole time of a request.
+        With `schedule_id`, only that schedule's firing advances. It then starts as many repositories as fit in the time
+        limit of a request, instead of a fixed number.
         """
         has_more = False
         for firing in self.store.changes.list_firings(schedule_id):
@@ -104,7 +105,10 @@ def list_active_schedules(store: Store, workspace_id: WorkspaceId, name: str) ->
 def _read_template(
     workspace_id: WorkspaceId, template: Mapping[str, Any], *, by: str
 ) -> tuple[StartRequest, list[str]]:
-    """Return the request and the patterns, which a schedule has in place of its repository's name."""
+    """Convert a schedule's template into a request to start a change, and a list of repository patterns.
+
+    The template stores the patterns in the field for the repository's name.
+    """
     session = dict(template.get("session") or {})
     repository = dict(session.pop("repository", None) or {})
     patterns = split_patterns(repository.pop("name", None) or "")

@@ -42,7 +42,10 @@ class MemberForges:
         )
 
     def refresh(self, task: Task) -> bool:
-        """Read a pull request that no watch follows, and return whether its state has changed. Raises as `open`."""
+        """Read the state of a task's pull request from the forge, and return whether it has changed.
+
+        A pull request that is merged, or that a watch already polls, is not read. Raises the errors of `open`.
+        """
         known = task.pull_request
         if task.member is None or known is None or known.is_watched or known.state == "merged":
             return False

@@ -32,7 +32,10 @@ PUBLISH_INPUT = "Publish the changes"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangeSubmitter:
-    """`agents` returns the allowed profiles; None allows any. Methods raise `RequestError` or `Unavailable`."""
+    """Prepares, submits and cancels the work of a change in each of its repositories.
+
+    `agents` returns the allowed profiles; None allows any. Methods raise `RequestError` or `Unavailable`.
+    """
 
     store: Store
     broker: Broker
@@ -125,7 +128,7 @@ class ChangeSubmitter:
 
 
 def find_ceiling(member: Member, session: Session, run: RunOptions, watch: Watch | None) -> Ceiling:
-    """Return the most that a run costs, and the repairs of its pull request."""
+    """Return the most that a run and the automatic repairs of its pull request may cost."""
     proposes = run.get("publish", {}).get("pull_request") or member.pull_request_url is not None
     watch_limits = watch.run if watch is not None and proposes and "publish" in run else None
     return requests.find_ceiling(member.limits, is_script=is_script(session), watch_limits=watch_limits)

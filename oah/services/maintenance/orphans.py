@@ -39,7 +39,7 @@ class Orphan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Survey:
-    """The orphans of a store, beside all the sessions and runs that it holds.
+    """The result of a search for blobs that no database row refers to, with totals for the whole blob store.
 
     Attributes:
         doubtful_sessions: The number of stored sessions whose files the database lacks, if no restore explains them.
@@ -54,7 +54,7 @@ class Survey:
 
 @dataclass(frozen=True, slots=True)
 class _Listing:
-    """The bytes of each session or run below a root, and the snapshots among those blobs."""
+    """The stored size in bytes and the snapshots of each session or run below one key prefix."""
 
     sizes: Counter[str]
     snapshots: Mapping[str, Sequence[str]]
@@ -111,9 +111,10 @@ class Orphans:
         )
 
     def delete(self, survey: Survey, min_age: timedelta, *, retired: Collection[str] = ()) -> list[Orphan]:
-        """Delete the survey's orphans that a new search still finds, and return them.
+        """Delete the survey's orphaned blobs that a new search still finds, and return them.
 
-        Their pins then no longer keep a shared base. The marks of the `retired` deployments are deleted too.
+        The deleted sessions then no longer keep a shared base from being deleted. The blobs that mark the store as used
+        by the `retired` deployments are deleted too.
         """
         current = self.find(min_age, retired=retired)
         if current.doubtful_sessions and survey.orphans and not survey.doubtful_sessions:

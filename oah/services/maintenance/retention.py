@@ -131,7 +131,10 @@ class RetentionPruner:
         return len(found.ids), found.mark
 
     def _prune_setups(self, *, dry_run: bool) -> int:
-        """Delete expired entries of the setup cache, and those of interrupted saves. Records go first."""
+        """Delete expired entries of the setup cache, and those of interrupted saves.
+
+        Each entry's record is deleted before its other blobs. Returns the number of entries.
+        """
         prefix = home_archive_prefix(setup_cache.ROOT)
         entries = {
             key: f"{setup_cache.ROOT}/{key.removeprefix(prefix)}".rpartition("/")[0] for key in self.blobs.keys(prefix)

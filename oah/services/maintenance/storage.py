@@ -119,10 +119,11 @@ class SessionStorage:
         return sum(each.state is SessionState.OPEN and self.snapshots.refers_to(each, marked) for each in pinning)
 
     def accept_loss(self, session_id: str) -> None:
-        """Let a session restore its current snapshot without a damaged base, or else give up its kept snapshots.
+        """Record that an operator accepts the loss of a session's damaged files.
 
-        Those stay in the store, but `verify` no longer reports them. Raises NotFound, or Conflict
-        `snapshot_unavailable` if the session has no such loss.
+        If the current snapshot needs a damaged shared base, the session may now restore it without that base. Otherwise
+        this applies to the session's kept snapshots. They stay in the store, but `verify` no longer reports them.
+        Raises NotFound, or Conflict `snapshot_unavailable` if the session has no such loss.
         """
         session = next(self.sessions.read_sessions([session_id]), None)
         if session is None:

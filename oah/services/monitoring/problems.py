@@ -30,7 +30,7 @@ _CAUSES_OF_WAITS: dict[ProblemKind, str] = {
     ProblemKind.WORKER_PRESSURE: WaitCode.PRESSURE,
 }
 _SHORTAGES = frozenset(_CAUSES_OF_WAITS.values())
-"""The reasons for a long wait that nobody has asked for, unlike a cap, a pause or an earlier run."""
+"""The wait reasons that count as a problem. A wait for a cap, a pause or an earlier run is intended, so it does not."""
 
 
 def list_problems(
@@ -150,7 +150,11 @@ def _format_worker_cure(lane: Lane, state: DispatchState) -> str:
 def _find_crowded_runs(
     queues: QueueDiagnosis, state: DispatchState
 ) -> dict[tuple[WorkspaceId, str, int], dict[RunId, timedelta]]:
-    """Group the long waits that a workspace's own waiting runs cause, by workspace, pool and the number of those."""
+    """Find the long-queued runs that cannot start because their workspace has too many waiting runs.
+
+    A waiting run has a live agent but no slot. Each key of the result is a workspace, a pool and the number of those
+    waiting runs. Each value has the ages of the queued runs.
+    """
     groups: dict[tuple[WorkspaceId, str, int], dict[RunId, timedelta]] = defaultdict(dict)
     for each in queues.found.waiting:
         if each.run_id is not None and Limit.WAITING in queues.reasons[each.run_id].data.get("limited_by", ()):
@@ -164,7 +168,11 @@ def _find_crowded_runs(
 def _find_long_waits(
     queues: QueueDiagnosis, facts: ProblemFacts, state: DispatchState, explained: set[RunId]
 ) -> Iterator[DetectedProblem]:
-    """Yield one problem for each pool and shortage. It is a flood if one workspace causes the lack of slots."""
+    """Yield one problem for each pool and reason for which runs have been queued for long.
+
+    The runs in `explained` are skipped. If one workspace's backlog causes a lack of slots, the problem is reported as
+    that workspace's flood.
+    """
     groups: dict[tuple[str, WaitCode], dict[RunId, timedelta]] = defaultdict(dict)
     for each in queues.found.waiting:
         if each.run_id and each.run_id not in explained and (code := queues.reasons[each.run_id].code) in _SHORTAGES:

@@ -86,7 +86,10 @@ class ClockMonitor:
         self._record_answer()
 
     def _record_answer(self) -> None:
-        """Set the hold before the time of the answer, so that the other thread never sees only the latter."""
+        """Record that the database has answered, and suspend recovery for one lease if it was silent for long.
+
+        The suspension is stored before the time of the answer, so that the other thread never sees only the new time.
+        """
         lease = self._rules.lease.total_seconds()
         seen_at, now = self._marks_seen_at, self._clock.boottime()
         if seen_at is not None and now - seen_at > lease / 2:

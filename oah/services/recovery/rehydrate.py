@@ -24,7 +24,11 @@ RESTORED_SCORE_OFFSET = 1e10
 
 @dataclass(frozen=True, slots=True)
 class RebuildResult:
-    """Counts of restored entries. If `opened` is false, the next leader must finish the rebuild."""
+    """The numbers of entries that a rebuild has restored from SQL to Redis.
+
+    `opened` says whether the rebuild got far enough to let workers claim sessions again. If it is false, the next
+    leader must finish the rebuild.
+    """
 
     owners: int
     held: int
@@ -35,7 +39,10 @@ class RebuildResult:
 
 @dataclass(frozen=True, slots=True)
 class Rehydrator:
-    """Rebuilds Redis. The first `keep` sessions are sorted by age in memory; scores order the rest."""
+    """Rebuilds the leases, holds and queues in Redis from SQL.
+
+    The first `keep` queued sessions are sorted by age in memory. Their scores in Redis order the rest.
+    """
 
     store: Store
     places: SessionPlacement

@@ -25,7 +25,10 @@ class AttemptTools(SetupTools, Protocol):
         """The values of the session's own variables."""
 
     def list_changing_variables(self) -> dict[str, str]:
-        """Return those that hold a secret, a placeholder or the proxy's address. Their values must not be stored."""
+        """Return the environment variables that hold a secret, a placeholder or the proxy's address.
+
+        Their values must not be stored.
+        """
 
     def is_forbidden_variable(self, name: str) -> bool:
         """Return whether the repository's file and setup may not set a variable."""
@@ -72,7 +75,11 @@ class CheckoutRecord:
         self.store(replace(self.state, **changes))
 
     def approve(self, approval: Approval) -> None:
-        """Save an approval around a turn. If the attempt ends before its check, the files count as unchecked."""
+        """Save which automatic runs may publish the session's files. Called before and after a turn.
+
+        The saved state has no check result. If the attempt ends before its check, the files therefore count as
+        unchecked.
+        """
         self.state = replace(self.state, approval=approval)
         self._tools.save(replace(self.state, check="not_run", checked_tree=None))
 

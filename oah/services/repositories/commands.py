@@ -95,7 +95,8 @@ class RepositoryCommands:
     def fill_cache_from_base(self, cache: SetupCache) -> None:
         """Run a new clone's setup on the base's head, so that it can be cached, and keep the result for the clone.
 
-        None of the clone's own commits may run code first. If the result does not suit them, the setup stays due.
+        None of the clone's own commits may run code first. If the cached result does not match the clone's own setup
+        inputs, the setup must run again.
         """
         clone, base = self._clone, self._remote.base_head()
         if base is None or self._is_reviewed() or not clone.can_visit(base, self._repository.setup_inputs):
@@ -123,7 +124,10 @@ class RepositoryCommands:
         *,
         kept: Collection[str] = (),
     ) -> tuple[bool, str]:
-        """Run a command as the step `name`, and return its success and output. Its edits of `kept` are published."""
+        """Run a command as the step `name`, and return its success and output.
+
+        Files that the command generates are normally not published, but its edits of the paths in `kept` are.
+        """
         script = self._environment.prepare_command(name, command, directory)
         timeout = timedelta(seconds=self._repository.timeout_seconds)
         run = functools.partial(self._tools.run_command, script, timeout, setup=name == "setup")

@@ -14,7 +14,10 @@ from oah.ports.store.changes import ChangeStore, TaskStore
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberForge:
-    """The forge of one member's repository. Methods raise `AgentError`, or `RetryLater` if it is not their turn."""
+    """Makes the forge requests for one repository of a change.
+
+    Methods raise `AgentError`, or `RetryLater` if the forge's rate limit allows no request yet.
+    """
 
     key: MemberKey
     repository: GitRepository
@@ -40,7 +43,10 @@ class MemberForge:
         return state
 
     def refresh(self, url: str) -> str:
-        """Act as `read_state` for a pull request that no watch follows, and also record whether it conflicts."""
+        """Read, record and return the state of a pull request that no watch polls.
+
+        Unlike `read_state`, this also records whether the pull request has a conflict.
+        """
         found = self.forge.read(self.repository.web_address, self.token, url)
         self.record_state(url, found.status)
         self.tasks.record_conflict((self.key.workspace_id, self.key.repository, url), has_conflict=found.has_conflict)

@@ -14,7 +14,10 @@ from oah.ports.repositories import Remote
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
 
 _MASK_MARGIN_BYTES = 100_000
-"""The patch is cut only after its secrets are hidden, because half of a secret would not be recognized."""
+"""The extra bytes of a patch that are read beyond its size limit.
+
+The patch is cut only after its secrets are hidden, because half of a secret would not be recognized.
+"""
 
 
 class SensitiveChanges:

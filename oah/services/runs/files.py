@@ -143,7 +143,11 @@ class SessionFiles:
             yield list(filter(sees_directory, self.registry.find_workers(name)))
 
     def _name_last_worker(self, session: Session) -> str | None:
-        """Name the worker of the latest attempt. One that was lost, or whose setup failed, has recorded no location."""
+        """Return the name of the worker that made the session's latest attempt, or None.
+
+        The session's own record may not say: a lost attempt, or one whose setup failed, does not record where its files
+        are.
+        """
         for run in self.runs.list_runs(RunFilter(session_id=session.id, limit=_SEARCHED_RUNS)).items:
             if attempts := self.runs.list_attempts(run.id):
                 return attempts[-1].worker_id.rpartition(".")[0]

@@ -21,7 +21,10 @@ from oah.services.runs.sessions import save
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForkSession:
-    """A fork gets its own copy of the snapshot, so it outlives its source."""
+    """Creates a new session from another session's snapshot.
+
+    The fork gets its own copy of the snapshot, so it outlives its source.
+    """
 
     sessions: SessionStore
     runs: RunStore

@@ -44,6 +44,9 @@ class SessionProviders:
 
 
 def _may_hide_address(rules: ProviderRules, session: Session, provider: Provider) -> bool:
-    """Return whether the address may be in a secret, in the user's settings, or in those that come with a login."""
+    """Return whether the provider's address may be set in a place that this service cannot read.
+
+    Those places are a secret, the user's settings, and the settings that come with a login.
+    """
     uses_login = rules.pins_provider and not provider.keys
     return uses_login or rules.endpoint in session.env or rules.settings_variable in session.env

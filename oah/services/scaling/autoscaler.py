@@ -72,9 +72,10 @@ class ScaleRules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SingleUsePool:
-    """The additions for a pool of single-use workers.
+    """The autoscaler's extra settings and callbacks for a pool whose workers each serve one session.
 
-    After `delete_worker`, the target starts a fresh one. `keep_pods` acts on what else happened to the pods.
+    `delete_worker` deletes a worker by name, and the scale target then starts a fresh one. `keep_pods` handles other
+    events of the pods, such as an exceeded limit.
     """
 
     spares: int
@@ -205,7 +206,10 @@ class Autoscaler:
     def _replace_spent(
         self, observation: PoolObservation, pool: SingleUsePool, should_continue: Callable[[], bool], *, maximum: int
     ) -> None:
-        """Delete the spent workers, except those by which the pool is about to shrink to its maximum."""
+        """Delete the single-use workers that have finished their session, so that the target starts fresh ones.
+
+        If the pool exceeds `maximum`, the excess workers are left for the scale-down to remove.
+        """
         excess = max(observation.remaining_size - maximum, 0) if observation.reliable else 0
         for name in scale_down.list_spent(observation.members, self._rules.shrinking)[excess:]:
             if not should_continue():
@@ -215,7 +219,10 @@ class Autoscaler:
             log.info("pool %s: deleted the spent worker %s", self._pool, name)
 
     def _count_kept(self, observation: PoolObservation) -> int:
-        """Count the tied workers, and those that the target can remove only after one of them."""
+        """Return the smallest pool size that keeps every worker on whose host a sleeping run must wake.
+
+        This includes the workers that the target can remove only after such a worker.
+        """
         members = observation.members
         if self._target is None or not any(each.tied for each in members):
             return 0

@@ -203,7 +203,10 @@ class PoolObserver:
 
 
 def _mark_tied(members: Iterable[Member], tied: Iterable[WorkerId]) -> tuple[Member, ...]:
-    """Match by name, because a restarted worker keeps its disk. Skip workers that are silent or being removed."""
+    """Set `tied` on the workers whose disks a sleeping run needs in order to wake.
+
+    Match by name, because a restarted worker keeps its disk. Skip workers that are silent or being removed.
+    """
     names = set(map(worker_name, tied))
     return tuple(
         replace(each, tied=True)

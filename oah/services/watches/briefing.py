@@ -116,7 +116,11 @@ class BriefingBuilder:
         return prompts.is_news(passage, self._received)
 
     def _approve(self, item: Item, approved: Description | None, asked_at: datetime | None) -> Description | None:
-        """Return an issue's current description, or the earlier one if the last requester cannot have seen it."""
+        """Return the version of an issue's description that the agent may follow.
+
+        That is the current description, unless the user who asked for work at `asked_at` cannot have seen it. The
+        earlier `approved` version then applies. Returns None for a pull request, or if there has been no request.
+        """
         asked_at = asked_at or (approved.asked_at if approved else None)
         if asked_at is None or not item.ref.is_issue:
             return None

@@ -103,7 +103,9 @@ class WatchService:
         return [*warnings, *describe_backlog(self.store.watch_threads.list_active_threads(watch), self.clock.now())]
 
     def receive_webhook(self, watch_id: str, headers: Mapping[str, str], body: bytes) -> None:
-        """Have the subject of a delivery read sooner. Raises `Unauthorized`.
+        """Verify a forge's webhook, and make the poller read the issue or pull request that it names sooner.
+
+        Raises `Unauthorized`.
 
         An organisation's webhook also names other repositories. It wakes their watches if they are in the same
         workspace, or if their own secret has signed it too.
@@ -142,7 +144,10 @@ class WatchService:
 
 
 def _choose_trigger(spec: WatchSpec, earlier: Watch | None, info: ProjectInfo) -> ReviewTrigger | None:
-    """Return the trigger of automatic reviews. Its time stays while other options change."""
+    """Return the event that starts automatic reviews and the time since which it applies, or None if they are off.
+
+    The earlier watch's time is kept unless the event changes.
+    """
     if spec.reviews == "requested":
         return None
     known = earlier and earlier.reviews

@@ -27,7 +27,10 @@ class RecentChanges:
         self._since = _LONG_AGO
 
     def choose_start(self, cursor: datetime) -> datetime:
-        """Return the time from which to list. It follows the cursor in steps, because each new URL is counted."""
+        """Return the `since` time for the request that lists the forge's changed items.
+
+        The time follows the cursor in steps, because each new URL counts against the forge's rate limit.
+        """
         since = cursor - OVERLAP
         is_past_all = all(each.updated_at < since for each in self._first_seen)
         if is_past_all or not timedelta(0) <= since - self._since <= _LONGEST_LIST:
@@ -128,7 +131,10 @@ class ReadSchedule:
             self._summaries[ref] = summary
 
     def begin_read(self, ref: ItemRef) -> PullSummary | None:
-        """Return the summary that a read covers. The read counts as failed until `end_read`."""
+        """Record that an item is being read, and return the pull request summary that caused the read, if any.
+
+        The read counts as failed until `end_read`.
+        """
         self._next_reads.pop(ref, None)
         self._named.discard(ref)
         self._failed.add(ref)

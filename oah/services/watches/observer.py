@@ -86,7 +86,11 @@ class Observer:
         )
 
     def add_stops(self, view: ThreadView) -> ThreadView:
-        """Add the writers among the authors of the requests, as far as the forge tells, if one of those is a stop."""
+        """Return the view with the writers that are needed to carry out a pending `/oah stop`.
+
+        If any unhandled request is a stop, this checks the write access of each request's author. An author whose check
+        fails is left out.
+        """
         candidates = requests.list_candidates(self.item, view.thread, self._watch.since)
         writers: set[Person] = set()
         for candidate in candidates if any(each.command == "stop" for each in candidates) else ():
@@ -112,7 +116,7 @@ class Observer:
         return self._setbacks.attempt(self.item.url, step, request)
 
     def try_optional(self, step: str, request: Callable[[], T]) -> T | None:
-        """Return None if the forge refuses a step, or keeps failing at it."""
+        """Return the result of `request`, or None if the forge refuses it or keeps failing at it."""
         try:
             return self.attempt(step, request)
         except AgentError as error:

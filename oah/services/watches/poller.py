@@ -104,7 +104,7 @@ class WatchPoller:
         self._gauges.clear()
 
     def _poll_quiet(self, quiet: Sequence[Watch], should_continue: Callable[[], bool]) -> list[Watch]:
-        """Poll while one slice lasts, and return the remaining watches."""
+        """Poll repositories without recent activity for up to `_POLLING_SLICE`, and return the watches not polled."""
         left = {each.id: each for each in quiet}
         for watch in self._list_reachable(quiet, self._limit(_POLLING_SLICE, should_continue)):
             self._poll(left.pop(watch.id), self._limit(_POLLING_SLICE / 2, should_continue))

@@ -241,7 +241,7 @@ class ThreadReconciler:
         return thread if thread == view.thread else self.threads.save_thread(watch, thread)
 
     def _send(self, project: Project, observer: Observer, action: Post | Edit) -> int | None:
-        """Return the ID of the comment, unless it is part of a review."""
+        """Post or edit a comment on the forge. Return its ID, or None if it is part of a review."""
         item = observer.item
         if isinstance(action, Edit):
             project.edit_comment(item.ref, action.comment_id, action.text)

@@ -26,7 +26,10 @@ from oah.services.watches.setbacks import Setbacks
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReviewTrials:
-    """Starts trials. `submit_run` stores and queues a run. No thread knows a trial, so the leader never sees it."""
+    """Starts trial reviews: reviews of a pull request whose result is not posted to the forge.
+
+    `submit_run` stores and queues a run. No watch thread refers to a trial, so the leader's polling never sees it.
+    """
 
     access: ForgeAccess
     preparer: SessionPreparer

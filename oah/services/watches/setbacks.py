@@ -28,9 +28,10 @@ class Setbacks:
         self._failures: dict[tuple[str, str], tuple[int, str]] = {}
 
     def attempt(self, url: str, step: str, request: Callable[[], T]) -> T:
-        """Send a step's requests. After a few failures, raise a refusal instead, for which callers have a fallback.
+        """Call `request`, and count its failures to reach the forge for this item and step.
 
-        The refusal takes the place of a try, because a failed write may still have arrived. The next call tries again.
+        After `_MAX_FAILURES`, the next call raises AgentError `pull_request_failed`, for which callers have a fallback.
+        That call sends nothing, because a write that seems to fail may still arrive. The call after it tries again.
         """
         count, message = self._failures.get((url, step), (0, ""))
         if count >= _MAX_FAILURES:

@@ -147,7 +147,10 @@ class Visit:
         return self._list_proposals(self._watch, list(self._threads.values()))
 
     def _list_changes(self) -> bool:
-        """Update the recent changes, and return whether there are any. A merge can make any conflict."""
+        """Fetch and remember the forge's recently changed items, and return whether there are any.
+
+        If a pull request has ended, the others are checked sooner, because a merge can make any of them conflict.
+        """
         memory = self._memory
         started_at = self._read_clock()
         changes = self._project.list_changes(memory.changes.choose_start(self._watch.cursor))
@@ -173,7 +176,10 @@ class Visit:
         return {ref for ref in unknown if all(each.number != ref.number for each in self._proposals)}
 
     def _has_local_news(self, thread: Thread) -> bool:
-        """Return whether OAH's own records ask for a read. An idle thread that has no record waits for a recheck."""
+        """Return whether the thread's issue or pull request must be read because of a change in OAH's own records.
+
+        An idle thread that has no record of an earlier read waits for a recheck instead.
+        """
         seen = thread.seen and thread.seen.local_state
         if seen is None:
             return thread.ref in self._working
@@ -211,7 +217,10 @@ class Visit:
         schedule.end_survey(next_at=self._now + interval, repeat_at=repeat_at)
 
     def _summarize(self, refs: Iterable[ItemRef]) -> Mapping[ItemRef, PullSummary]:
-        """Return no summaries after a failure. Each pull request is then read, which reports a lasting error."""
+        """Fetch the summaries of these pull requests, or return an empty mapping if that fails.
+
+        Each pull request is then read separately, which reports the error if it persists.
+        """
         numbers = [each.number for each in refs]
         try:
             found = self._project.summarize_pull_requests(numbers) if numbers else {}
