@@ -123,7 +123,7 @@ class DirectoryBlobs:
 
 
 def _refuse_partial_listing(error: OSError) -> None:
-    """Raise for a directory that cannot be read, because collection would take it for an empty one."""
+    """Raise for a directory that exists but cannot be read, because garbage collection would take it for empty."""
     if not isinstance(error, FileNotFoundError | NotADirectoryError):
         with _translate_errors(str(error.filename)):
             raise error

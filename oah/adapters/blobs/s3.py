@@ -148,7 +148,10 @@ class S3Blobs:
                     yield key, size
 
     def delete(self, key: str) -> bool:
-        """Delete from the end, so that an interrupted deletion leaves a blob that is still listed."""
+        """Delete a blob, and return whether it existed.
+
+        Its first segment is deleted last, so that an interrupted deletion leaves a blob that is still listed.
+        """
         with self._access(key):
             self._take_tail(key)
             existed = self._first_segment(key) is not None
@@ -280,7 +283,10 @@ class S3Blobs:
 
 
 def _send_small_body_at_once(request: Any, **_: object) -> None:
-    """Save the round trip for `100 Continue`. A large upload keeps it, so that a refusal arrives before the body."""
+    """Remove the `Expect` header from a small upload, which saves the round trip for `100 Continue`.
+
+    A large upload keeps the header, so that a refusal arrives before the body is sent.
+    """
     if (determine_content_length(request.body) or 0) <= _SMALL_BODY_BYTES:
         del request.headers["Expect"]
 

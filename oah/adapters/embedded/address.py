@@ -10,7 +10,7 @@ from pathlib import Path
 from oah.errors import Unavailable
 
 PATH_BYTES = 100
-"""sun_path holds 107 bytes on Linux and 103 on macOS."""
+"""The maximum length of a socket's path. sun_path holds 107 bytes on Linux and 103 on macOS."""
 
 
 def socket_path(directory: Path) -> Path:

@@ -33,7 +33,10 @@ def read_github(api: Source, number: str, *, is_private: bool) -> Iterator[Revie
 
 
 def read_gitea(api: Source, number: str, *, is_private: bool) -> Iterator[ReviewComment]:
-    """Yield the same from Gitea, without resolved comments. Gitea does not divide comments into pages."""
+    """Yield the comments, reviews and unresolved line comments of a pull request on Gitea.
+
+    Gitea does not divide comments into pages.
+    """
     if is_private:
         yield from map(_describe, api.get(f"issues/{number}/comments"))
     reviews = [each for each in api.pages(f"pulls/{number}/reviews") if is_private or each["official"]]

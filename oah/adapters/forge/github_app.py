@@ -17,7 +17,10 @@ from oah.errors import AgentError
 Signer = Callable[[str, bytes], bytes]
 """Returns the RS256 signature of some data under a private key in PEM format. Raises ValueError."""
 _REUSE_SECONDS = 30 * 60
-"""A token lasts an hour, so one that is handed out has at least half an hour left for a long clone."""
+"""How long a cached installation token is handed out.
+
+A token lasts an hour, so one that is handed out has at least half an hour left for a long clone.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +88,11 @@ class AppTokens:
         return self._installations[repository_url, _App(app_id, key).digest].slug
 
     def _get(self, repository_url: str, app: _App, reuse_seconds: float) -> str:
-        """Keep a token after a 403 unless the permissions have changed, because a new one invalidates every `ETag`."""
+        """Return the cached installation token for a repository, or request a new token.
+
+        After a 403, the token is kept unless the permissions have changed, because a new token invalidates every
+        `ETag`.
+        """
         owner = app.digest
         now = self._now()
         known = installation = self._installations.get((repository_url, owner))
@@ -138,7 +145,11 @@ class AppTokens:
 
 
 def _build_jwt(app_id: str, now: int, sign: Callable[[bytes], bytes]) -> str:
-    """GitHub accepts at most ten minutes. The minute at each end allows for a difference between the clocks."""
+    """Build the signed JSON Web Token that authenticates a GitHub App.
+
+    GitHub accepts a lifetime of at most ten minutes. The token is valid from one minute ago until nine minutes from
+    now, which allows for a difference between the clocks.
+    """
     claims = {"iss": app_id, "iat": now - 60, "exp": now + 9 * 60}
     signed = b".".join(_encode(json.dumps(each).encode()) for each in ({"alg": "RS256", "typ": "JWT"}, claims))
     return (signed + b"." + _encode(sign(signed))).decode()

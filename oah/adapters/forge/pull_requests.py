@@ -26,7 +26,10 @@ from oah.ports.repositories import ExistingPullRequest, PullRequest, RetryLater
 
 _MAX_PAGES = 200
 _BRANCH_NOT_SEEN = re.compile(r"returned 4\d\d .*source_branch.*does not exist")
-"""GitLab looks for the branch in a view that can lag behind a push by 40 seconds."""
+"""Matches GitLab's error that a merge request's source branch does not exist.
+
+GitLab looks for the branch in a view that can lag behind a push by 40 seconds.
+"""
 _DRAFT_PREFIXES = {"gitea": "WIP: ", "gitlab": "Draft: ", "github": ""}
 
 
@@ -80,7 +83,10 @@ class HttpForge:
         return self._app_tokens.get(api.url, app_id, key)
 
     def identify(self, repository: GitUrl, token: str) -> str:
-        """Return the kind of forge that serves a repository. Any known repository of that server answers it."""
+        """Return the kind of forge that serves a repository.
+
+        No request is needed if another repository of that server is already known.
+        """
         known = (api for address, api in list(self._apis.items()) if address.origin == repository.origin)
         return (next(known, None) or self.detect(repository, token)).kind
 
@@ -230,7 +236,11 @@ class HttpForge:
 
 
 def _decide_draft(request: PullRequest, description: str, *, was_draft: bool) -> bool:
-    """Keep a draft for as long as the check fails. A mark that a person or a caller has set on passing work stays."""
+    """Return whether an updated pull request should be a draft.
+
+    It is a draft for as long as the check fails. It also stays one if a person or an API caller has marked passing work
+    as a draft.
+    """
     if request.draft or request.wants_draft is not None:
         return request.draft or bool(request.wants_draft)
     return was_draft and (request.stays_draft or not reports_failure(description))

@@ -10,7 +10,7 @@ from oah.core.model.watches.forge import Quota
 from oah.core.parsing.retry_after import parse_http_date
 
 _PREFIXES = ("x-ratelimit-", "ratelimit-")
-"""Those of GitHub and of GitLab."""
+"""The prefixes of the rate limit headers of GitHub and of GitLab."""
 _CREATION_MEMORY = 3600
 
 

@@ -83,7 +83,10 @@ class ChildCheckout:
         return [("populate", _POPULATE.read_text(encoding="utf-8"), directory)] if directory else []
 
     def _merge(self, files: SharedFiles, start: str) -> tuple[list[str], list[str]]:
-        """Return the files with conflict markers, and those whose conflict the lead's version has won."""
+        """Merge the lead's files into the child's, and return two lists of conflicting paths.
+
+        The files in the first list have conflict markers. Those in the second were replaced with the lead's version.
+        """
         base = files.get("merge_bases", {}).get(f"{self.name} {start}", start)
         marked: list[str] = []
         replaced: list[str] = []

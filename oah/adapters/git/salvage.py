@@ -21,7 +21,10 @@ _SIGNATURE = re.compile(r"(?m)^(gpgsig|gpgsig-sha256|mergetag) .*(\n .*)*\n")
 
 
 class Salvage:
-    """One repair. `onto` is the commit that replaces missing parents, and `heads` has the server's branches."""
+    """Repairs a clone that has lost git objects which the server no longer has either.
+
+    `onto` is the commit that replaces missing parents, and `heads` has the server's branches.
+    """
 
     def __init__(self, clone: GitClone, onto: str, heads: Mapping[str, str]) -> None:
         self._clone = clone

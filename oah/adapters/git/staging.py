@@ -29,7 +29,10 @@ class Difference:
 
 
 class Staging(GitBaseline):
-    """A second private index, which leaves that of the run's diff alone. Methods raise OahError or OSError."""
+    """Stages and merges files for the exchange between a lead and its children.
+
+    It uses a private git index, separate from the one for the run's diff. Methods raise OahError or OSError.
+    """
 
     _SUBDIRECTORY = "exchange"
 

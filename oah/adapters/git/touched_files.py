@@ -26,7 +26,10 @@ class PendingPush:
     replaces: str | None
 
     def list_touched(self) -> TouchedFiles:
-        """Return what each commit changes, and what the commits change together. This reads no file's content."""
+        """Return the paths that the unpushed commits change, and those that the whole pull request changes.
+
+        A path counts if any single commit changes it, or if the commits together do. This reads no file's content.
+        """
         known = self._keep_existing((self.base_head, self.replaces, self.start))
         fork = self._find_fork_point()
         # Commits that start from an older base bring back its files, although none of them changes those.

@@ -112,7 +112,11 @@ class Checkpoints:
         return self._save(HOME, home, previous, generation, growing=growing, sizes=sizes)
 
     def _save_work(self, previous: Mapping[str, Tree], generation: int, *, live: bool, idle: bool) -> dict[str, Tree]:
-        """Scan until two passes agree, because one can miss a moved file. The last pass follows the git state."""
+        """Save the working directory and a worktree's git state, and return their trees.
+
+        With `live`, the scan is repeated until two passes agree, because one pass can miss a moved file. The last pass
+        comes after the git state is saved.
+        """
         work, is_worktree = self._trees.paths[WORK], self._trees.worktree is not None
         trees = {name: previous[name] for name in (WORK, GIT_STATE) if name in previous}
         for number in range(_MAX_PASSES if live else 1):

@@ -18,7 +18,10 @@ from oah.adapters.homes.workdir.agent_user import AgentUser
 PARTIAL_COPY = ".git/oah-partial"
 """The place of a copy until it is complete."""
 _PACKAGES = ("~/*/site-packages/*",)
-"""Installers record a project's path beside the packages, and not in them."""
+"""The directories of installed packages, which are not searched for the project's old path.
+
+Installers record that path beside the packages, and not in them.
+"""
 _TIMEOUT = timedelta(minutes=10)
 _COPY = r"""
 source=$1 room=$2 partial=$3; shift 3

@@ -50,13 +50,16 @@ def resolve_path(path: Path | str) -> Path:
 
 
 def is_gathered(directory: Path) -> bool:
-    """Return whether a session's directory is in its root, with a link in its place."""
+    """Return whether a session's directory has been moved below its sandbox root, with a link at its usual path."""
     return session_roots.is_gathered(directory)
 
 
 @contextlib.contextmanager
 def pinned(homes: Path, session_id: str) -> Iterator[None]:
-    """Keep a session's directories from moving back when an agent ends, in this worker or another one."""
+    """Keep a session's directories below its sandbox root until the block ends.
+
+    They would otherwise move back to their usual paths when an agent ends, in this worker or another one.
+    """
     release = None
     with contextlib.suppress(OSError):  # The sandbox cannot gather directories on such a disk either.
         pin = session_roots.Pin(os.path.realpath(homes.parent), session_id)
@@ -69,7 +72,10 @@ def pinned(homes: Path, session_id: str) -> Iterator[None]:
 
 
 def scatter(homes: Path, session_id: str) -> None:
-    """Move a session's directories back, so that they can be replaced or removed. Raises OSError."""
+    """Move a session's directories from its sandbox root back to their usual paths.
+
+    They can then be replaced or removed. Raises OSError.
+    """
     if session_root(homes, session_id).exists():
         pin = session_roots.Pin(os.path.realpath(homes.parent), session_id)
         try:

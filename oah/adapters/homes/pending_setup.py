@@ -63,7 +63,9 @@ class PendingSetup:
         self._listing = self._held / "paths"
 
     def begin(self, staged: Path, note: SetupNote, *, shared: Collection[str], user: AgentUser) -> None:
-        """Secure the files of a restored copy that is about to take the directory's place.
+        """Back up the session's files in the restored copy `staged`, so that they can be put back after the setup.
+
+        That copy is about to replace the directory.
 
         `shared` has the unchanged files of a base, which the setup may overwrite.
         """

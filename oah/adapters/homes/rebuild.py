@@ -124,7 +124,10 @@ class Rebuild:
         return RebuiltTree(list(nodes.values()), self._store, self._substitutes)
 
     def find_setup(self, name: str, tree: Tree) -> SetupNote | None:
-        """Return a tree's note if the setup must run again. It also writes to a tree that lacks none of its files."""
+        """Return the note for running the setup again in a tree, or None if no file of a cached setup was lost.
+
+        A tree that lacks no file also gets a note, because the setup writes to it too.
+        """
         if not self._setups:
             return None
         note = self._setups.get(name, SetupNote(damage=self._damage, held=[], installed=[], lost=[]))
@@ -181,7 +184,10 @@ class Rebuild:
             self._clone_failure = str(error)
 
     def _match_parts(self, tree: Tree, references: Collection[str]) -> dict[str, list[Node]]:
-        """Return the entries of the new clone that match the outlines of these lost parts."""
+        """Rebuild lost parts of a snapshot's manifest from the entries of the new clone, and return them by reference.
+
+        A part is returned only if the entries match its outline: its first path, last path and hash.
+        """
         clone = [node for node in self._clone or () if not is_git_store(node.path)]
         positions = {node.path: number for number, node in enumerate(clone)}
         parts = {}

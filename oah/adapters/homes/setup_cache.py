@@ -49,7 +49,10 @@ from oah.ports.repositories import Clone, CloneState, Mirrors, ReportAdditions, 
 _FORMAT = 1
 _SHARED_FORMAT = 2
 _BASE_LIFETIME = policy.MAX_AGE + timedelta(days=1)
-"""A base outlives its cache entry by a day, so that a session that restores the entry late can still pin the base."""
+"""The lifetime of the shared base that holds a cached setup's files.
+
+It exceeds that of the cache entry by a day, so that a session that restores the entry late can still pin the base.
+"""
 _SKIPPED = {
     WORK: tuple(f".git/{name}" for name in ("objects", "lfs", "logs", "modules")),
     HOME: (".npm/_cacache", ".npm/_logs", ".cache/pip", ".cache/uv"),  # Downloads of packages that are now installed.

@@ -107,7 +107,10 @@ class SharedCheckouts:
         return checkout_ns
 
     def _open_base(self, subject: str) -> tuple[SharedBaseStore, list[Tree]]:
-        """Return the base to add to, with its checkouts. Listing those may retire a base."""
+        """Return the shared base to add a checkout to, and the checkouts that it already has.
+
+        A new base is created if none is open. Listing the checkouts can itself retire a base.
+        """
         if (base := SharedBaseStore.find(self._blobs, subject)) is not None:
             checkouts = base.list_checkouts()
             if base.is_open():

@@ -15,7 +15,7 @@ from oah.core.model.providers.prices import PRICE_OPTIONS
 from oah.core.model.providers.usage import MAX_COST_USD, UNKNOWN_USAGE, Usage, sum_usage
 
 MAX_DOCUMENT_BYTES = 256 * 1024
-"""Of a longer event or body, only the end is kept. Providers put the usage there."""
+"""The most bytes of an event or a body to buffer. The end is kept, because providers put the usage there."""
 _MODEL = re.compile(rb'"model(?:Version)?"\s*:\s*"([^"\\]{1,200})"')
 _USAGE = re.compile(r'"(usage|usageMetadata)"\s*:\s*(?=\{)')
 _SERVICE_TIER = re.compile(rb'"service_tier"\s*:\s*"(\w{1,40})"')

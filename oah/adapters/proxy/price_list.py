@@ -20,7 +20,7 @@ from genai_prices.types import ModelPrice
 from oah.core.model.providers.prices import ModelCall, ModelPrices, TokenPrices
 
 _BEDROCK_MODEL = re.compile(r"[a-z-]+\.[a-z]")
-"""Bedrock's IDs begin with a region or a maker, as in `us.anthropic.MODEL`."""
+"""Matches Bedrock's model IDs, which begin with a region or a maker, as in `us.anthropic.MODEL`."""
 
 
 class PriceList:

@@ -44,7 +44,10 @@ MAX_SESSION_TUNNELS = 128
 _TUNNEL_WAIT_SECONDS = 60
 _TUNNEL_POLL_SECONDS = 0.1
 SPARE_CONNECTIONS = 128
-"""Connections beyond the limit on requests. One more closes the oldest that has no admitted request."""
+"""The number of connections that may be open beyond the limit on requests.
+
+A further connection closes the oldest one that has no admitted request.
+"""
 _THREADS = 4
 _SAVE_RETRY_SECONDS = 2
 _STOP_SECONDS = 5
@@ -162,7 +165,11 @@ class ProxyServer:
 
     @asynccontextmanager
     async def _admit_tunnel(self, agent: AgentConnection, session_id: str) -> AsyncIterator[None]:
-        """Wait for room, because package managers open many connections at once. Half is kept for model requests."""
+        """Count a tunnel against the session's and the proxy's limits for the duration of the block.
+
+        At a limit, this waits, because package managers open many connections at once. Half of the proxy's capacity is
+        kept for model requests.
+        """
         own_limit = min(MAX_SESSION_TUNNELS, self._max_requests // 4)
         async with asyncio.timeout(_TUNNEL_WAIT_SECONDS):
             while self._open_tunnels[session_id] >= own_limit or self._open_tunnels.total() >= self._max_requests // 2:

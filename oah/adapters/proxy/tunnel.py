@@ -103,7 +103,10 @@ class Tunnels:
 
 
 async def _refuse(agent: AgentConnection, gate: Gate, host: str, port: int, reason: str) -> None:
-    """Put the reason in the status line too, because programs do not print the body."""
+    """Record a refused connection, and answer the agent with 403.
+
+    The reason is in the status line too, because programs do not print the body.
+    """
     gate.record_refusal(host, port, reason)
     message = f"{format_host(host, port)}: {reason}"
     await agent.refuse(Refuse(403, "host_refused", message), phrase=f"Refused by OAH: {message}")

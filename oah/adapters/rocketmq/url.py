@@ -14,7 +14,10 @@ TLS_SCHEME = "rocketmq+tls"
 ROCKETMQ_SCHEMES = ("rocketmq", TLS_SCHEME)
 DEFAULT_PORT = 8081
 GROUP_RETRIES = 1_000_000
-"""Keeps a message out of the broker's dead-letter queue, however many readers die while they hold it."""
+"""The consumer group's retry limit.
+
+It is high enough to keep a message out of the broker's dead-letter queue, however many readers die while they hold it.
+"""
 
 _OPTIONS = {
     "ca": (".+", "a file"),

@@ -77,7 +77,10 @@ def _lock_secret(connection: Connection, workspace_id: WorkspaceId, name: str) -
 
 
 def _read(connection: Connection, record: type[_Record], **key: str) -> list[_Record]:
-    """Read both tables in one statement, which sees a secret that is being bound exactly once."""
+    """Read the matching secrets from the tables of plain and of bound secrets.
+
+    One statement reads both tables, so a secret that is moving between them is seen exactly once.
+    """
     names = [field.name for field in fields(record) if field.name != "origin"]
     plain = select(*(secrets.c[name] for name in names), literal(None, Text).label("origin")).filter_by(**key)
     bound = select(*(bound_secrets.c[name] for name in names), bound_secrets.c.origin).filter_by(**key)

@@ -16,7 +16,7 @@ from oah.adapters.system.host_stats import CGROUPS, MEMBERSHIP, list_cgroups, re
 from oah.core.policy.fleet.container_limits import Limited, Supply
 
 _UNLIMITED_BYTES = 2**62
-"""Version 1 shows the absence of a limit as a number close to 2**63."""
+"""The value from which a memory limit counts as absent. cgroup v1 shows no limit as a number close to 2**63."""
 _NODE_MEMORY_SHARE = 0.1
 """The share of a node's memory that is left to the kubelet's threshold, if the node is smaller than the limit."""
 

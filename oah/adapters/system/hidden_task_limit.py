@@ -17,7 +17,10 @@ from oah.core.policy.fleet.container_limits import TASK_RESERVE
 _ASSUMED_TASKS = 256
 _PROBE_THREADS = 4 * TASK_RESERVE
 _LIMIT_VALID_SECONDS = 600
-"""Other containers of the pod share the limit, so the worker's part of it can grow again."""
+"""How long a discovered limit on tasks is trusted before the next probe.
+
+Other containers of the pod share the limit, so the worker's part of it can grow again.
+"""
 _EXIT_SECONDS = 0.05
 
 

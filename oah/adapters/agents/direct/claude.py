@@ -56,7 +56,10 @@ class ClaudeClient(DirectClient):
         """The program's latest state, or empty if it has reported none."""
         self._subagents: set[str] = set()
         self._ended_tasks: set[str] = set()
-        """Old versions send no `task_notification` for a report that joins the parent's next request."""
+        """The background tasks that have ended, but may still be counted as working subagents.
+
+        Old versions of the program send no `task_notification` for a report that joins the parent's next request.
+        """
         self._result: Json | RpcError | None = None
         self._rejection: RpcError | None = None
         """The result of a turn that was interrupted because the provider kept rejecting its key."""

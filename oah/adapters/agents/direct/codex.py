@@ -70,7 +70,7 @@ class CodexClient(DirectClient):
     def _resume_as_new(self, params: Json) -> Call:
         """Resume in the mode that the program chooses for a new thread, because a resumed one keeps its earlier mode.
 
-        A temporary thread shows that choice. It starts no MCP server.
+        To learn that mode, this starts a temporary thread with all MCP servers disabled.
         """
         call = Call()
 

@@ -44,7 +44,10 @@ def ignore_checkout(launch: Launch, profile: Profile, files: SessionFiles) -> No
 
 
 def _mark_untrusted(directory: PurePath) -> dict[str, dict[str, str]]:
-    """Return trust entries for a directory and all above it, because a trusted root would still be loaded."""
+    """Return settings entries that mark a directory and all its parents as untrusted.
+
+    The parents are included because the program would still load the configuration of a trusted root.
+    """
     paths = (directory, PurePath(session_roots.resolve(directory)))
     return {str(each): {"trust_level": "untrusted"} for path in paths for each in (path, *path.parents)}
 

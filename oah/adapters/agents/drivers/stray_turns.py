@@ -28,7 +28,10 @@ _log = logging.getLogger(__name__)
 
 
 class StrayTurns:
-    """The stray turns of one process. `measure` returns the priced usage of the calls in a log."""
+    """Records the usage of stray turns, which an agent process starts by itself between runs.
+
+    `measure` returns the priced usage of the calls in a log.
+    """
 
     def __init__(self, spec: AgentSpec, telemetry: Telemetry, measure: Callable[[TurnLog], Usage]) -> None:
         self._spec = spec

@@ -77,7 +77,10 @@ class ProtocolAgent(CodingAgent):
         self._mode = SessionMode(spec, profile.options.permissions, self._warn)
         self._prompted = False
         self._closes_turn = False
-        """Whether other steps follow the turn in its attempt. They decide about repeating a completed turn."""
+        """Whether other steps follow the turn in its attempt.
+
+        If so, those steps decide whether a completed turn is repeated.
+        """
         self._prompt_capabilities: Json = {}
         self._opened_client: Client | None = None
         self._turn: ProtocolTurn | None = None

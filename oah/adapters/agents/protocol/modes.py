@@ -18,10 +18,11 @@ _MAX_BYTES = 4096
 
 
 class SessionMode:
-    """Selects the mode of one process and follows its changes.
+    """Selects the permission mode of one agent process, and tracks when it enters and leaves plan mode.
 
-    The agent can edit the file, so the file names no mode. It only decides between plan mode and the profile's mode for
-    the session's level, which is that of `ask` once the level `plan` has had its approval.
+    The state is kept in a file in the session's home. The agent can edit that file, so it names no mode. It only
+    decides between plan mode and the profile's mode for the session's permission level. At the level `plan`, the mode
+    of `ask` applies once the plan is approved.
     """
 
     def __init__(self, spec: AgentSpec, levels: PermissionsTable, warn: Callable[[str], None]) -> None:

@@ -36,7 +36,10 @@ _LOG_START = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T")
 _LITERAL_TAGS = frozenset(("?", "head", "html", "script", "style"))
 _LITERAL_TAG = re.compile(f"</?(?:{'|'.join(map(re.escape, _LITERAL_TAGS))})", re.IGNORECASE)
 _LITERAL_SINCE = (25, 5)
-"""The oldest release of Gitea 1 that is known to show these tags. Older ones hide the text after `<style>`."""
+"""The oldest release of Gitea 1 that is known to show `_LITERAL_TAGS` as text.
+
+Older ones hide the text after `<style>`.
+"""
 _VERSION = re.compile(r"1\.([0-9]{1,4})\.([0-9]{1,4})")
 
 
@@ -85,14 +88,14 @@ class GiteaProject(HubProject):
 
     @checked
     def find_assignment(self, ref: ItemRef, login: str) -> Labelling | None:
-        """Read the issue's timeline."""
+        """Return the latest assignment of an issue to `login`, from the issue's timeline."""
         events = (each for each in self._api.pages(f"issues/{ref.number}/timeline") if each["type"] == "assignees")
         additions = (each for each in events if not each["removed_assignee"])
         return read_latest((each for each in additions if (each["assignee"] or {}).get("login") == login), "user")
 
     @checked
     def has_label(self) -> bool:
-        """Look among the labels of the repository, and of its organisation if it has one that the token may read."""
+        """Return whether OAH's label exists in the repository, or in its organisation if the token may read that."""
         if super().has_label():
             return True
         with contextlib.suppress(ForgeRefusal):
@@ -148,7 +151,7 @@ class GiteaProject(HubProject):
         return self._submit_review(ref, {"comments": [comment]})
 
     def list_resolved(self, ref: ItemRef) -> set[str]:
-        """Return nothing, because each comment has its own mark."""
+        """Return an empty set, because `read_item` already marks each resolved comment."""
         return set()
 
     def resolve_discussion(self, ref: ItemRef, comment: Comment, text: str) -> None:
@@ -162,13 +165,17 @@ class GiteaProject(HubProject):
 
     @checked
     def read_push_time(self, item: Item) -> datetime | None:
-        """Read the pull request's timeline."""
+        """Return the time of a pull request's last push, from its timeline."""
         events = self._api.pages(f"issues/{item.ref.number}/timeline")
         return max((parse_time(each["created_at"]) for each in events if each["type"] == "pull_push"), default=None)
 
     @checked
     def _submit_review(self, ref: ItemRef, review: dict[str, object]) -> bool:
-        """Submitting also publishes the account's pending review, so a person's own drafts prevent it."""
+        """Submit a review, and return whether Gitea accepted it.
+
+        Submitting also publishes the account's pending review. Nothing is therefore submitted while a person has drafts
+        under that account.
+        """
         path = f"pulls/{ref.number}/reviews"
         if not self._delete_own_drafts(path):
             return False
@@ -200,7 +207,11 @@ class GiteaProject(HubProject):
         )
 
     def _list_literal_tags(self, texts: Iterable[str]) -> frozenset[str]:
-        """Read the version only if a text needs it. Forgejo's versions are lower or do not start with 1."""
+        """Return the HTML tags that this server shows as text, which depend on its version.
+
+        The version is read only if one of the texts has such a tag. Forgejo gets an empty set, because its versions are
+        lower or do not start with 1.
+        """
         if not any(map(_LITERAL_TAG.search, texts)):
             return frozenset()
         found = _VERSION.match((self._api.find("/version") or {}).get("version", ""))
@@ -234,7 +245,7 @@ class GiteaProject(HubProject):
         return read_labelling((each for each in events if each["type"] == "label" and each["body"] == "1"), "user")
 
     def _read_conflict(self, pull_request: Any) -> bool | None:
-        """A draft is never mergeable, so its conflicts are unknown."""
+        """Return whether a pull request has a conflict. For a draft, which is never mergeable, return None."""
         if pull_request["mergeable"]:
             return False
         return None if self._is_draft(pull_request) else True

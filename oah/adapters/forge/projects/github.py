@@ -103,7 +103,10 @@ class GitHubProject(HubProject):
 
     @checked
     def verify(self) -> None:
-        """Read the default branch's checks, which need permissions of their own. An empty repository has none."""
+        """Raise AgentError unless the token can read the default branch's checks, which need separate permissions.
+
+        An empty repository has no checks, and passes.
+        """
         if self._app_id is None:
             self._api.read_account()
         try:
@@ -115,7 +118,10 @@ class GitHubProject(HubProject):
 
     @checked
     def summarize_pull_requests(self, numbers: Sequence[int]) -> dict[int, PullSummary]:
-        """Use GraphQL. A pull request's REST document embeds its repository, so every push changes its `ETag`."""
+        """Return each pull request's head, checks and conflict state, using GraphQL.
+
+        REST would cost more. A pull request's REST document embeds its repository, so every push changes its `ETag`.
+        """
         owner, name = self._api.url.split("/")[-2:]
         summaries = {}
         for start in range(0, len(numbers), _SUMMARIES_PER_QUERY):
@@ -188,7 +194,7 @@ class GitHubProject(HubProject):
 
     @checked
     def read_push_time(self, item: Item) -> datetime | None:
-        """Read the branch's latest activity."""
+        """Return when a pull request's head was pushed, from its branch's latest activity."""
         activity = self._api.get("activity", ref=f"refs/heads/{item.branch}")
         return next((parse_time(each["timestamp"]) for each in activity if each["after"] == item.head), None)
 
@@ -198,7 +204,7 @@ class GitHubProject(HubProject):
 
     @checked
     def list_resolved(self, ref: ItemRef) -> set[str]:
-        """Use GraphQL, which alone knows about resolved threads."""
+        """Return the resolved review threads, which only the GraphQL API reports."""
         return {discussion for discussion, thread in self._list_threads(ref) if thread["isResolved"]}
 
     @checked
@@ -299,7 +305,11 @@ def _describe_comment(comment: LineComment) -> dict[str, object]:
 
 
 def _read_edits(issue: Any) -> list[Revision]:
-    """Only a person has a `databaseId`. The last edit counts even if the history omits it."""
+    """Return the edits of an issue's description from a GraphQL response.
+
+    An editor without a `databaseId` is not a person, and counts as unknown. The last edit is included even if the
+    history omits it.
+    """
     edits = []
     for each in filter(None, (issue["userContentEdits"] or {}).get("nodes") or ()):
         user = each["editor"] or {}
@@ -310,7 +320,7 @@ def _read_edits(issue: Any) -> list[Revision]:
 
 
 def _read_place(comment: Any) -> str | None:
-    """A comment whose lines have changed since has only their original numbers."""
+    """Name the file and lines of a review comment. If those lines have changed since, use their original numbers."""
     prefix = "" if comment.get("line") else "original_"
     line = None if comment.get("subject_type") == "file" else comment.get(f"{prefix}line")
     start = comment.get(f"{prefix}start_line")

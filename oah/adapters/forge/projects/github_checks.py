@@ -93,7 +93,11 @@ def _read_check_run(api: ProjectApi, run: Any) -> Check:
 
 
 def _list_workflow_jobs(api: ProjectApi, run: Any) -> Iterator[Check]:
-    """This API does not say why a job was cancelled. It counts as hung unless another job's failure explains it."""
+    """Yield the jobs of a GitHub Actions workflow run as checks.
+
+    The API does not say why a job was cancelled. Such a job counts as hung, and so as failed, unless another job's
+    failure explains it.
+    """
     jobs = list(api.pages(f"actions/runs/{int(run['id'])}/jobs", within="jobs"))
     is_explained = any(each["conclusion"] in _FAILURES for each in jobs)
     for job in jobs:

@@ -65,7 +65,7 @@ class GitLabProject:
         return ProjectInfo(id=str(found["id"]), now=now, may_write=may_write, sees_permissions=may_write)
 
     def verify(self) -> None:
-        """Read the commits, which the project can restrict."""
+        """Check that the token can read commits, which a project can restrict."""
         self._api.find("repository/commits")
 
     @checked
@@ -170,7 +170,7 @@ class GitLabProject:
 
     @checked
     def find_assignment(self, ref: ItemRef, login: str) -> Labelling | None:
-        """Read the system notes, which are the only record of assignments."""
+        """Return the latest assignment of an issue to `login`. System notes are the only record of assignments."""
         for note in reversed(self._list_notes(ref)):
             found = note["system"] and _ASSIGNMENT_NOTE.fullmatch(note["body"])
             if found and login in re.findall(r"@([\w.-]+)", found[1]):
@@ -180,7 +180,7 @@ class GitLabProject:
 
     @checked
     def has_label(self) -> bool:
-        """Look among the labels of the project and its groups."""
+        """Return whether OAH's label exists in the project or in one of its groups."""
         return any(each["name"].casefold() == LABEL for each in self._api.pages("labels", search=LABEL))
 
     def create_label(self) -> None:
@@ -231,7 +231,11 @@ class GitLabProject:
 
     @checked
     def post_review(self, ref: ItemRef, commit: str, summary: str, comments: Sequence[LineComment]) -> bool:
-        """Publish drafts together. That publishes all of the account's, so a person's own drafts prevent it."""
+        """Post a review by creating draft notes and publishing them together. Return whether it was posted.
+
+        GitLab publishes all drafts of the account at once. Nothing is therefore posted while a person has drafts under
+        that account.
+        """
         path, commits = f"{_locate(ref)}/draft_notes", self._read_commits(ref)
         if commits.get("head_sha") != commit or not self._delete_own_drafts(path):
             return False
@@ -250,7 +254,7 @@ class GitLabProject:
 
     @checked
     def read_push_time(self, item: Item) -> datetime | None:
-        """Find the first version of the diff that has the head commit."""
+        """Return when a merge request's head was pushed: the time of the first diff version with that commit."""
         versions = self._api.pages(f"{_locate(item.ref)}/versions")
         times = (parse_time(each["created_at"]) for each in versions if each["head_commit_sha"] == item.head)
         return min(times, default=None)
@@ -261,7 +265,7 @@ class GitLabProject:
         return parse_time(self._api.get(f"repository/commits/{quote(commit, safe='')}")["committed_date"])
 
     def list_resolved(self, ref: ItemRef) -> set[str]:
-        """Return nothing, because each note has its own mark."""
+        """Return an empty set, because `read_item` already marks each resolved note."""
         return set()
 
     def resolve_discussion(self, ref: ItemRef, comment: Comment, text: str) -> None:
@@ -319,7 +323,7 @@ class GitLabProject:
                     yield job | {"name": f"{bridge['name']}: {job['name']}"}
 
     def _read_note(self, note: Any, url: str) -> Comment:
-        """GitLab has no object for a review, so the notes on the diff are the review."""
+        """Convert a note to a comment. GitLab has no object for a review, so notes on the diff count as one."""
         position, author = note.get("position") or {}, _read_person(note["author"])
         return Comment(
             id=int(note["id"]),

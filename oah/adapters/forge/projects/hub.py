@@ -34,7 +34,10 @@ class HubProject(ABC):
     """Base class of the projects on these forges. See `Project` for the public methods."""
 
     settle_time = timedelta(seconds=20)
-    """Timestamps have whole seconds. The rest allows for a replica that lags."""
+    """The time after an update during which another update may keep the item's timestamp.
+
+    Timestamps have whole seconds. The rest of this time allows for a replica that lags.
+    """
     status_field: ClassVar[str]
     """The field with the state of a commit status."""
     branch_field: ClassVar[str]

@@ -40,7 +40,7 @@ class SnapshotDamaged(Exception):
 
 
 class SharedBaseDamaged(SnapshotDamaged):
-    """That blob belongs to a base, so its content may be available elsewhere."""
+    """A damaged blob belongs to a shared base, so its content may be available elsewhere."""
 
 
 class Chunk(NamedTuple):

@@ -19,9 +19,9 @@ from oah.adapters.homes.snapshots.format import CHUNK_BYTES
 GIT_OBJECTS = "objects"
 LOCK_SUFFIX = ".lock"
 _MAX_DEPTH = 64
-"""Each level costs a file descriptor and a stack frame."""
+"""The maximum depth of a directory tree. Each level costs a file descriptor and a stack frame."""
 _MAX_PATH_BYTES = 3500
-"""Leaves room for the directory's own path when it is restored."""
+"""The maximum length of a relative path. It leaves room for the directory's own path in a restore."""
 _OPEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 _SAVED_TYPES = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 
@@ -174,7 +174,10 @@ def walk_position(path: str) -> list[tuple[bool, str]]:
 
 
 def _list_names(directory: int) -> list[str]:
-    """Put `objects` last. Git writes an object before the ref that names it, so a live copy reads the ref first."""
+    """Return a directory's names in sorted order, but with `objects` last.
+
+    Git writes an object before the ref that names it, so a live copy reads the ref first.
+    """
     names = sorted(os.listdir(directory))
     if GIT_OBJECTS in names:
         names.sort(key=GIT_OBJECTS.__eq__)

@@ -43,7 +43,10 @@ log = logging.getLogger(__name__)
 _CACHED_PACKS = 4
 _COPY_THREADS = 4
 _PIN_HOLDER = pack_name(0, "pins")
-"""An empty pack that is written before a pin, because the collector deletes the pins of a session without blobs."""
+"""The name of an empty pack that a session writes before it pins a shared base.
+
+Garbage collection deletes the pins of a session that has no blobs.
+"""
 
 
 class PackStore:

@@ -33,7 +33,10 @@ from oah.adapters.homes.snapshots.writer import weigh
 
 
 def read_unsigned_parts(store: PackStore, references: Sequence[str]) -> Iterator[IndexPart]:
-    """Yield parts of a stored manifest that match no file yet. Raises SnapshotDamaged or Unavailable."""
+    """Yield parts of a stored manifest as index rows that have no file signatures yet.
+
+    Raises SnapshotDamaged or Unavailable.
+    """
     for reference, data in zip(references, store.read_chunks(references), strict=True):
         lines = data.decode().splitlines()
         rows = "".join(f"{NO_SIGNATURE} {line}\n" for line in lines)

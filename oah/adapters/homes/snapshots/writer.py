@@ -55,7 +55,11 @@ from oah.core.policy.storage.snapshots import choose_omissions, rebuildable_dire
 PACK_BYTES = 4 * 1024 * 1024
 _UPLOAD_THREADS = 3
 _GIT_INDEX = ".git/index"
-"""Every commit rewrites this file, which can fill a pack. It is never dropped, so it is no reason to measure."""
+"""Git's index file, whose changes do not make a save measure the whole directory.
+
+Every commit rewrites it, and it can fill a pack. It is never dropped to fit the size limit, so measuring would not
+help.
+"""
 _NEVER_COPIED = (_GIT_INDEX, ".git/objects/")
 """Paths that git writes itself. Their content is never a copy of another file, so no original is searched for."""
 _ENTRY_BYTES = 2048

@@ -29,7 +29,10 @@ class AgentUser:
     gid: int | None = None
     sandbox: Sandbox | None = None
     offline: bool = False
-    """Take the network away. Git runs the filters that an agent configures, which must not escape its host list."""
+    """Whether commands run without a network.
+
+    Git runs the filters that an agent configures, which must not escape its host list.
+    """
 
     def run(
         self,

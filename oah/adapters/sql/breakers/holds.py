@@ -145,7 +145,11 @@ def _has_other_sessions(connection: Connection, breaker: Breaker, session_id: Se
 def _apply_to_session(
     transaction: Transaction, session: Session, by_id: dict[str, Breaker], timestamp: datetime
 ) -> bool:
-    """Return whether the session is held. A trial passes all its breakers, or two could block each other's trials."""
+    """Hold a session if an open circuit breaker covers it, and return whether it is held.
+
+    A session that is the trial of one breaker passes all its breakers. Otherwise two breakers could block each other's
+    trials.
+    """
     connection = transaction.connection
     covering = [each for each in by_id.values() if covers_session(each, session)]
     if covering and _only_publishes(connection, session.id):

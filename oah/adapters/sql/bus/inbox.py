@@ -77,7 +77,10 @@ class SqlInbox:
         return states
 
     def find_targets(self, request_ids: Collection[str]) -> dict[str, str | None]:
-        """Return the target of each stored request. One that may return with another key does not count."""
+        """Return the target of each stored request.
+
+        A request that was refused as unauthorized is left out, because it may be sent again with another key.
+        """
         if not request_ids:
             return {}
         c = self._c
@@ -191,7 +194,11 @@ class SqlInbox:
         self.update_rows(connection, rows, finished_at=now, deadline=None, due_at=None, token=None, **values)
 
     def _load_positions(self, connection: Connection, arrivals: Mapping[_Identity, Arrival]) -> dict[_Identity, int]:
-        """Return the last position of each known message, after replacing the rows that were only provisional."""
+        """Return the last stream position of each arrival that the inbox already has.
+
+        Two kinds of row are provisional. A locally created response is overwritten with the real one. A request that
+        was refused as unauthorized is deleted, so that its repeat counts as new.
+        """
         c = self._c
         query = select(c.correlation_id, c.kind, c.workspace_id, c.position, c.seq, c.target, c.error_code).where(
             self._database.among(c.correlation_id, {identity[0] for identity in arrivals}), self._owned

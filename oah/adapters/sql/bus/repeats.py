@@ -29,7 +29,10 @@ _NOTICE = "response:notice"
 
 @dataclass(frozen=True, slots=True)
 class Repeats:
-    """Sends the stored response again or, if there is none yet, the second hop."""
+    """Answers duplicate requests.
+
+    It sends the stored response again. If there is no response yet, it forwards the request to its runtime again.
+    """
 
     database: BusDatabase
     owner: str
@@ -81,7 +84,11 @@ def _select_repeated(rows: dict[str, Any]) -> list[Any]:
 
 
 def _latest_frame(row: Any, outgoing: Outgoing | None) -> bytes:
-    """Prefer the duplicate's second hop, which no longer waits for a request that has been answered."""
+    """Return the frame with which to send an outbox row again.
+
+    For a forwarded request, the duplicate's frame is preferred. It no longer waits for an earlier request that has been
+    answered since.
+    """
     if outgoing is not None and row.kind == MessageKind.REQUEST and outgoing.stream == row.stream:
         return outgoing.frame
     return bytes(row.frame)

@@ -135,7 +135,10 @@ def _lock_target_mailboxes(
 
 
 def _find_mailbox_ids(connection: Connection, workspace_id: str, addresses: set[str]) -> list[str]:
-    """Look up each address separately. For an IN list, PostgreSQL 13 and 14 may read all mailboxes of the workspace."""
+    """Return the IDs of a workspace's mailboxes with these addresses.
+
+    Each address has its own subquery. For an IN list, PostgreSQL 13 and 14 may read all mailboxes of the workspace.
+    """
     wanted = value_rows(connection, mailboxes.c.address, addresses)
     lookup = select(mailboxes.c.id).where(
         mailboxes.c.workspace_id == workspace_id, mailboxes.c.address == wanted.c.value

@@ -25,7 +25,10 @@ from oah.core.policy.monitoring.totals import Endings
 from oah.ports.store.monitoring.totals import Totals
 
 MAX_POOLS = 200
-"""Any caller can name a pool, so further pools share the totals of `other`."""
+"""The most pools that get their own totals.
+
+Any caller can name a pool, so further pools share the totals of `other`.
+"""
 _FIRST_LOOKBACK = timedelta(hours=1)
 _OLDEST_WRITE = text(
     "SELECT min(xact_start) FROM pg_stat_activity WHERE datname = current_database() AND backend_xid IS NOT NULL"

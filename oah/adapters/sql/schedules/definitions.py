@@ -192,7 +192,10 @@ def audit_schedule(connection: Connection, schedule: Schedule, by: str, action: 
 
 
 def _encode(template: Mapping[str, Any]) -> dict[str, Any]:
-    """Put a change's name among the session's fields, where an earlier release refuses it instead of ignoring it."""
+    """Encode a schedule's template for storage.
+
+    A change's name goes among the session's fields, where an earlier release refuses it instead of ignoring it.
+    """
     stored = _convert_session(template, encode_template)
     if "change" in stored:
         stored["session"] = {**stored["session"], "change": stored.pop("change")}

@@ -190,7 +190,10 @@ _DECODERS: Mapping[str, Callable[[Any], object]] = {
     "resolving": tuple,
     "seen": lambda stored: Seen(**stored),
 }
-"""The fields that can be null or missing. Release 0.4.0 drops those that it does not know."""
+"""Decoders for a thread's stored fields that can be null or missing.
+
+Release 0.4.0 drops those that it does not know.
+"""
 
 
 @row_decoder

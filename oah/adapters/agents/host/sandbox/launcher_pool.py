@@ -124,7 +124,7 @@ class LauncherPool:
         return status
 
     def _send(self, descriptors: list[int]) -> _Launcher:
-        """Return the launcher that has taken the request. An idle one that has died is replaced."""
+        """Send a request to an idle or a new launcher, and return that launcher. A dead idle launcher is replaced."""
         while True:
             with self._lock:
                 idle = self._idle.pop() if self._idle else None

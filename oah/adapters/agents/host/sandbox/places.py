@@ -28,7 +28,7 @@ from oah.ports.sandbox import Confinement
 T = TypeVar("T")
 
 _REUSE_SECONDS = 30
-"""A server is replaced after this time, so that it follows changes of the sandbox's rules."""
+"""A sandboxed file server is replaced after this time, so that it follows changes of the sandbox's rules."""
 _START_SECONDS = 20
 _log = logging.getLogger(__name__)
 

@@ -35,7 +35,9 @@ _OPEN, _CLOSED = 0o755, 0o555
 
 
 class Pin:
-    """Keeps a session's directories from being scattered. `data` is the resolved data directory.
+    """A lock that keeps a session's directories below its sandbox root, instead of at their usual paths.
+
+    `data` is the resolved data directory.
 
     The constructor, `gather` and `scatter` raise OSError.
     """
@@ -71,7 +73,10 @@ class Pin:
             self._unlock_mutex()
 
     def scatter(self) -> None:
-        """Move the directories back even if they are pinned. A remaining agent can no longer reach them by name."""
+        """Move the session's directories back to their usual paths, even if other pins exist.
+
+        A remaining agent can no longer reach them by name.
+        """
         self._lock_mutex()
         try:
             _scatter(self.root, self._data)
@@ -79,7 +84,10 @@ class Pin:
             self._unlock_mutex()
 
     def release(self) -> OSError | None:
-        """Scatter the directories if this is the last pin. A failure is returned, and the next release tries again."""
+        """Release the pin, and move the directories back to their usual paths if it was the session's last pin.
+
+        An error is returned instead of raised, and the next release tries again.
+        """
         if self._file < 0:
             return None
         try:
@@ -148,7 +156,10 @@ def scatter_unpinned(data: str) -> list[OSError]:
 
 
 def usual_path(resolved: str) -> str:
-    """Return the path that a resolved path has while its directory is not gathered, and inside the sandbox."""
+    """Translate a resolved path below a session's root into its usual path in the data directory.
+
+    The usual path is also the one that programs see inside the sandbox. Any other path is returned unchanged.
+    """
     data, separator, rest = resolved.partition(f"/{ROOTS}/")
     return f"{data}/{rest.partition('/')[2]}".rstrip("/") if separator else resolved
 
@@ -242,7 +253,10 @@ def _exchange(directory: str, link: str) -> None:
 
 
 def _link_target(path: str, mirror: str) -> str:
-    """Return a relative path, so that the link survives a move of the data directory."""
+    """Return the target for the link from `path` to `mirror`.
+
+    It is relative, to survive a move of the data directory.
+    """
     return os.path.relpath(mirror, os.path.dirname(path))
 
 

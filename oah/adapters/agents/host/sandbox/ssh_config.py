@@ -17,7 +17,10 @@ _MS_BIND, _MNT_DETACH = 0x1000, 0x2
 
 
 def cover_included_files() -> None:
-    """Mount the copies in the caller's own mount namespace. Raises OSError."""
+    """Mount a user-owned copy over each file that the system's `ssh_config` includes.
+
+    The mounts are made in the caller's own mount namespace. Raises OSError.
+    """
     files: dict[str, bytes] = {}
     _read_includes(_read(f"{_DIRECTORY}/ssh_config") or b"", files)
     if not files:
