@@ -75,7 +75,10 @@ class Allowance:
                 self._charge(holder, kind, -1)
 
     async def poll(self, holder: Holder, read: Callable[[], T]) -> T:
-        """Run a wait's repeated query in a thread, when its workspace has a turn. Use only from the event loop."""
+        """Run a long poll's query in a thread, with at most `POLLS_PER_WORKSPACE` at once for each workspace.
+
+        Use only from the event loop.
+        """
         async with self._polls.setdefault(holder.workspace_id, asyncio.Semaphore(POLLS_PER_WORKSPACE)):
             return await run_in_threadpool(read)
 

@@ -29,7 +29,10 @@ def build_startup_gate(
 
 
 def _refuse_incompatible_redis(resources: ProcessResources) -> None:
-    """End the startup if waiting cannot help. A process starts despite any other failure of Redis."""
+    """Raise Conflict if the Redis server is incompatible, because waiting cannot fix that.
+
+    A process starts despite any other failure of Redis.
+    """
     try:
         resources.broker.check()
     except OahError as error:

@@ -52,7 +52,10 @@ class Callbacks:
             self._ask(self.on_question, event["data"]["question"]["number"])
 
     def _call(self, callback: Callable[..., object], *arguments: object) -> object:
-        """Return a callback's result, unless it is late. A late approval must not race with the cancellation."""
+        """Call a callback and return its result. Raises TimeoutError if the deadline has passed by then.
+
+        The late result is dropped, so that an approval cannot race with the run's cancellation.
+        """
         with use_budget(None):  # The callback's own requests are not part of the wait.
             result = self.resolve(callback(*arguments), self.deadline)
         if self.deadline is not None and time.monotonic() >= self.deadline:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class SentRequests:
-    """Counts the tries whose outcome is unknown, including one that was interrupted."""
+    """Counts the HTTP requests that the server may or may not have processed, including an interrupted one."""
 
     in_doubt: int = 0
 

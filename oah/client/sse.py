@@ -95,7 +95,10 @@ def _choose_pause(failure: Unavailable | LimitReached, failures: int) -> float:
 
 
 def _require_stable(opened_at: float) -> None:
-    """Count an immediate close as a failure. A later one is normal, because proxies limit a connection's lifetime."""
+    """Raise Unavailable if an event stream has closed within `STABLE_SECONDS` of opening.
+
+    A later close is normal, because proxies limit a connection's lifetime.
+    """
     if time.monotonic() - opened_at < STABLE_SECONDS:
         raise Unavailable(
             "the event stream keeps closing", hint="check that proxies allow streaming", retry_after=timedelta(0)

@@ -37,7 +37,7 @@ class ControllerConfig:
     wakes_everyone: bool = False
     """Whether sleeping is turned off. If so, runs that fell asleep earlier are woken even without an answer."""
     may_rest: bool = False
-    """Whether duties rest while there is no work. See `oah.controller.rest`."""
+    """Whether the leader's duties run less often while there is no work. See `oah.controller.rest`."""
     measure_every: timedelta = timedelta(seconds=5)
     jobs_every: timedelta = timedelta(seconds=2)
     mail_every: timedelta = timedelta(seconds=1)

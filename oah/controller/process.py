@@ -68,7 +68,10 @@ class _LeaderLoops:
         return [*self._loops.values(), self.leadership]
 
     def _insert_work_check(self, duties: Sequence[Duty]) -> list[Duty]:
-        """Look for work right after the prerequisites, so that recovery can act on it in the same pass."""
+        """Add the duty that queries SQL for work, if duties may run less often while there is none.
+
+        It comes right after the prerequisites, so that recovery can act on new work in the same pass.
+        """
         if not self._context.rules.may_rest:
             return list(duties)
         every = min(duty.every for duty in duties if duty.name in RESTING_DUTIES)

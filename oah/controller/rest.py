@@ -45,7 +45,7 @@ RESTING_DUTIES = frozenset(
         "report_overdue_messages",
     }
 )
-"""Every other duty always keeps its period."""
+"""The duties that run less often while there is no work. Every other duty always keeps its period."""
 LOOK_AHEAD = timedelta(minutes=1)
 """Work that falls due within this time already ends the rest."""
 LINGER_SECONDS = 10.0
@@ -53,7 +53,10 @@ LINGER_SECONDS = 10.0
 
 
 class Rest:
-    """Tracks whether the deployment has work. One thread calls `check`, and any thread may read `is_resting`."""
+    """Tracks whether the deployment has work, so that the leader's duties can run less often without any.
+
+    One thread calls `check`, and any thread may read `is_resting`.
+    """
 
     def __init__(self, activity: ActivityStore, clock: Clock, *, on_work: Callable[[], None]) -> None:
         self._activity = activity
@@ -63,7 +66,10 @@ class Rest:
         self.is_resting = False
 
     def check(self) -> None:
-        """Begin or end the rest. Raises Unavailable, which ends it too."""
+        """Query SQL for work, and set `is_resting` if there has been none for `LINGER_SECONDS`.
+
+        Raises Unavailable, which also clears `is_resting`.
+        """
         has_work = True
         try:
             has_work = self._activity.has_work(within=LOOK_AHEAD)

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 _WANTED = 65_536
 _inherited: list[tuple[int, int]] = []
-"""The soft and hard limits from before the raise, if there was one."""
+"""The soft and hard limits on open files from before `raise_limit`. Empty if they were not raised."""
 
 
 def get_limit() -> int:

@@ -16,7 +16,10 @@ _PATIENCE_SECONDS = 60
 def start_thread(
     target: Callable[..., object], *, args: Iterable[object] = (), name: str | None = None
 ) -> threading.Thread:
-    """Start a daemon thread. At the limit, wait for room. Raises RuntimeError if there is none for a minute."""
+    """Start a daemon thread, retrying while the system's limit on threads is reached.
+
+    Raises RuntimeError if the thread still cannot start after a minute.
+    """
     give_up_at = None
     while True:
         thread = threading.Thread(target=target, args=args, name=name, daemon=True)

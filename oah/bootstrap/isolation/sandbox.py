@@ -160,7 +160,10 @@ def _find_landlock_conflict(settings: Settings) -> str | None:
 
 
 def _find_project(settings: Settings) -> Path | None:
-    """Return the project that holds the default data directory. Landlock cannot hide that and allow files beside it."""
+    """Return the project that holds the default data directory.
+
+    Landlock cannot hide the data directory and still allow new files beside it.
+    """
     project = settings.data_dir.parent.resolve()
     holds_data = any(is_within(path, str(project)) for path in list_hidden_paths(settings))
     return project if settings.data_dir.name == ".oah" and holds_data else None

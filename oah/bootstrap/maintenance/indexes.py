@@ -13,6 +13,9 @@ _RECHECK = timedelta(days=1)
 
 
 def declare_index_duties(store: Store) -> list[Duty]:
-    """Declare the duty. A deployment that never runs `oah db upgrade` gets its indexes in this way."""
+    """Declare the leader's duty that builds the missing lookup indexes.
+
+    A deployment that never runs `oah db upgrade` gets its indexes in this way.
+    """
     thread = DutyThread("indexes", wakes_on_gain=True, backoff=Backoff(_RETRY, 10 * _RETRY))
     return [Duty("build_indexes", lambda _: _RECHECK if store.build_indexes() else None, every=_RETRY, thread=thread)]

@@ -73,7 +73,10 @@ def declare_retention_duties(resources: ProcessResources, rules: ControllerConfi
 
 
 def _declare_home_cleanup(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
-    """Load the code for homes and sandboxes only if there are shared homes to clean."""
+    """Declare the leader's duty that deletes closed sessions' homes from the shared volume, if there is one.
+
+    The code for homes and sandboxes is imported only in that case.
+    """
     if resources.settings.homes_dir is None:
         return []
     from oah.bootstrap.storage.homes import build_shared_home_cleanup

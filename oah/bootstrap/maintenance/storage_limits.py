@@ -33,7 +33,7 @@ _PRUNING_PASSES_PER_UPKEEP = 60
 
 
 def build_storage_upkeep(resources: ProcessResources) -> StorageUpkeep:
-    """Build the leader's task."""
+    """Build the leader's task that prunes and measures the stored files of sessions."""
     settings = resources.settings
     storage = _build(
         settings, resources.store, resources.blobs, resources.secrets, resources.clock, resources.telemetry
@@ -44,7 +44,7 @@ def build_storage_upkeep(resources: ProcessResources) -> StorageUpkeep:
 
 @contextmanager
 def open_session_storage(settings: Settings) -> Iterator[SessionStorage]:
-    """Yield the service for a command, which needs no Redis."""
+    """Yield the `SessionStorage` service for a CLI command. It needs no Redis."""
     with closing(open_database(settings)) as store:
         secrets = build_secrets(settings, store, pop_env_secrets(dict(os.environ)))
         yield _build(settings, store, open_blobs(settings, store), secrets, SystemClock(), NullTelemetry())

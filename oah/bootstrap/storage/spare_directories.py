@@ -41,7 +41,10 @@ def build_spares(resources: ProcessResources, worker_id: str) -> LocalSpareDirec
 
 
 def may_keep_spares(settings: Settings) -> bool:
-    """Return whether spares are turned on, and no session could see one. A pod deletes its spare instead."""
+    """Return whether spare directories are turned on, and the sandbox hides them from all sessions.
+
+    A single-use worker needs no sandbox for that, because it deletes its spare instead.
+    """
     section = settings.worker
     if not section.spare_directories or section.single_use:
         return section.spare_directories

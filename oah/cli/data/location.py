@@ -59,7 +59,10 @@ def find_moves(project: Path, data_dir: Path) -> PathMoves:
 
 
 def update_location(project: Path, data_dir: Path) -> None:
-    """Repair the sessions if anything has moved, and record the present location. Raises OSError or OahError."""
+    """Update the sessions' stored paths if the project or its data has moved, and record the present location.
+
+    Raises OSError or OahError.
+    """
     current = _Location.observe(project, data_dir)
     if _Location.read(data_dir) == current:
         return

@@ -55,7 +55,8 @@ def find_private_data_dir() -> Path:
 def open_private_data(*, is_query: bool = False) -> Iterator[Path]:
     """Yield the data directory for a private server. It is not moved during the block. Raises Conflict.
 
-    A query does not decide where the data will be. In CI, it creates an `.oah` that counts only once it is used.
+    A command that only reads (`is_query`) does not decide where the data will be. In CI, it creates an `.oah` that is
+    marked as unused, which a later command may remove.
     """
     settings = _load_configured()
     if "data_dir" in settings.model_fields_set:

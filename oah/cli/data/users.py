@@ -68,7 +68,7 @@ def stop_servers(data_dir: Path, announce: Callable[[str], object] = str) -> boo
 
 
 def _list_server_logs(data_dir: Path) -> list[Path]:
-    """Return the log of each running private server, which locks it."""
+    """Return the log of each running private server. A server holds a lock on its log while it runs."""
     return list(filter(locks.is_locked, data_dir.glob("exec-*.log")))
 
 

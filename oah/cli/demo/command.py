@@ -148,7 +148,10 @@ def _kill_worker(
 
 
 def find_failures(client: Client, state: DemoState) -> list[str]:
-    """Return the demo's failures, or an empty list if it succeeded."""
+    """Return a message for each run that did not complete, and for each fault in the demo's kill and recovery.
+
+    The list is empty if the demo succeeded.
+    """
     failures = [
         f"{run['id']} {run['status']} {error.get('message', '') if (error := run.get('error')) else ''}".strip()
         for run in state.seen.values()
@@ -169,7 +172,11 @@ def find_failures(client: Client, state: DemoState) -> list[str]:
 
 
 def run_demo(stack: LocalStack, state: DemoState, show: Callable[[DemoState, str | None], None]) -> list[str]:
-    """Run the demo and return its failures."""
+    """Start the stack, submit the demo's runs, kill one worker, and wait for all runs to finish.
+
+    Returns a message for each failure, or an empty list on success. The demo fails if a run does not complete in time,
+    if no worker was killed, or if the killed worker's run is not recovered with the expected output.
+    """
     from oah.client import Client
 
     stack.start()

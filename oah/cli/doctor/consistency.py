@@ -65,7 +65,11 @@ def check_consistency(
 
 
 def check_epoch(store: Store, broker: Broker) -> Iterator[Finding]:
-    """Check that SQL and Redis have the same epoch."""
+    """Check that Redis holds the epoch that SQL has recorded as current.
+
+    An epoch is one generation of the data in Redis. After Redis loses data, the leader starts a new epoch and rebuilds
+    it from SQL. A mismatch therefore means that Redis needs a rebuild.
+    """
     expected, view = store.recovery.current_epoch(), broker.read_epoch()
     if expected is None:
         yield warn(

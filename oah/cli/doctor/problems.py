@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 FIRST_JUDGING_RELEASE = "0.9.0"
 """From this release on, each problem has its severity and its check names."""
 _FALLBACK_CHECKS = frozenset({"broker_unavailable", "no_leader", "stalled_session", "long_waits"})
-"""The problems of release 0.8.0 that the doctor reports from that server's diagnosis instead."""
+"""The kinds of problem to skip in the list of a 0.8.0 server, because the doctor gets them from its diagnosis."""
 
 
 def check_problems(problems: Iterable[documents.CurrentProblem]) -> Iterator[Finding]:

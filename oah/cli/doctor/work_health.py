@@ -21,7 +21,7 @@ _PROVIDER_PROBLEMS = {
 }
 _CONNECTIONS_PER_WORKER = 3
 _OTHER_CONNECTIONS = 12
-"""The database connections that processes other than workers need: two for each of the chart's six."""
+"""The database connections that processes other than workers need: two for each of the Helm chart's six."""
 _CONNECTIONS_HINT = "raise max_connections, or put PgBouncer in front of PostgreSQL"
 
 

@@ -310,7 +310,10 @@ def _merge_repositories(earlier: object, later: object) -> object:
 
 
 def _may_get_secret(url: str | None, own_url: str | None) -> bool:
-    """Return whether --repo-secret applies to a URL. A stored repository has its own, as does another host."""
+    """Return whether --repo-secret applies to a URL.
+
+    It applies only on the host of the session's repository, `own_url`. A stored repository has a secret of its own.
+    """
     try:
         return url is not None and parse_git_url(url).host == parse_git_url(own_url or url).host
     except ValueError:

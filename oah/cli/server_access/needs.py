@@ -17,19 +17,19 @@ _ATTRIBUTE = "server_needs"
 
 
 class Need(Flag):
-    """The ways in which a command differs from one that only works on stored data."""
+    """What a CLI command needs from a private server, beyond access to the stored data."""
 
     DATA = 0
     NEW_DATA = auto()
-    """It may be the project's first command, so it creates the data."""
+    """The command may be the project's first command, so it creates the data."""
     STATUS = auto()
-    """It reports on the server itself. A script may use it to wait for a server of its own."""
+    """The command reports on the server itself. A script may use it to wait for a server of its own."""
     SESSION_WORKER = auto()
-    """The session in its argument `session_id` needs a worker until the command ends."""
+    """The session in the command's argument `session_id` needs a worker until the command ends."""
     WORKERS = auto()
-    """It leaves runs behind, so the server stays and executes the runs of all sessions."""
+    """The command leaves runs behind, so the server stays and executes the runs of all sessions."""
     LASTING_SERVER = auto()
-    """Its effect lasts only while a server is running."""
+    """The command's effect lasts only while a server is running."""
 
 
 def needs(need: Need) -> Callable[[_F], _F]:

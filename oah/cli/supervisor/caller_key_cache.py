@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from oah.core import documents
 
 FRESH_SECONDS = 300
-"""Older keys are read again, because the user may have changed their rules."""
+"""The age at which a caller's cached keys are read again, because the user may have changed their rules."""
 _REMEMBERED_SESSIONS = 1_000
 _READ_SECONDS = 120
 

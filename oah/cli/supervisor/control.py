@@ -186,7 +186,8 @@ class SupervisorLink:
     def serve_all(self, shell: Mapping[str, str], session_id: str | None) -> None:
         """Make a private server run the work of all sessions. Raises Unavailable.
 
-        `shell` has the variables for sessions that no `oah exec` has given any, first of all the named one.
+        `shell` has the environment variables for sessions that got none from `oah exec`. With `session_id`, they apply
+        to that session, and to the others only if no shell was offered before.
         """
         self._request(attend=None, shell=dict(shell), session=session_id)
 

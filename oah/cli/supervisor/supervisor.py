@@ -51,7 +51,7 @@ class Visit:
 
 @dataclass(slots=True, eq=False)
 class _Session:
-    """The record of a session that is wanted, or whose pool is still served.
+    """The supervisor's record of a session that may need a worker, or whose pool still has one.
 
     Attributes:
         repositories: The directories in which its worker may create a worktree.

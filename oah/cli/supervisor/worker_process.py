@@ -34,7 +34,10 @@ class _Child:
 
 
 class WorkerProcess:
-    """A thread-safe `WorkerHost`. The process reads each duty from its parent's pipe."""
+    """Runs the session worker in a child process. A thread-safe implementation of `WorkerHost`.
+
+    The child reads each `Duty`, which names the pools to serve, from a pipe.
+    """
 
     def __init__(
         self,

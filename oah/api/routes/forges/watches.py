@@ -27,7 +27,10 @@ WEBHOOK_PATH = "/forge-webhooks/{watch_id}"
 
 router = APIRouter(prefix="/v1", tags=["workspaces and keys"])
 webhook_router = APIRouter(include_in_schema=False)
-"""Outside `/v1`, because a forge proves itself with a signature and not with an API key."""
+"""The router for webhooks from forges.
+
+It is outside `/v1`, because a forge proves itself with a signature and not with an API key.
+"""
 
 
 @router.put("/repositories/{name}/watch", **returns(documents.Watch), **needs_scope(Scope.MANAGE))

@@ -128,7 +128,10 @@ def _print_result(result: _Result, *, dry_run: bool) -> None:
 
 
 def _print_summary(results: Sequence[_Result], *, dry_run: bool) -> None:
-    """Print each warning once, because repositories with the same defaults have the same ones."""
+    """Print the warnings and the number of repositories with each outcome.
+
+    Each warning is printed once, because repositories with the same defaults have the same warnings.
+    """
     warned: Mapping[str, list[str]] = {text: [] for each in results for text in each.warnings}
     for result in results:
         for text in result.warnings:

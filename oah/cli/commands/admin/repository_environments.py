@@ -73,7 +73,7 @@ def _read_local_file(path: str) -> str:
 
 
 def _fetch_server_file(client: Client, name: str, workspace: str | None) -> tuple[str, str]:
-    """Return the file's path and text, and say where they come from."""
+    """Return the path and text of the repository's environment file, and print which commit and session it is from."""
     try:
         found = client.environment_file(name, workspace=workspace)
     except NotFound:

@@ -50,7 +50,7 @@ _INHERITED = (
 )
 _PLACES = ("HOME", "PATH", "XDG_CONFIG_HOME", "GIT_CONFIG_GLOBAL")
 _MAX_VARIABLE_BYTES = 130_000
-"""Linux allows 128 KiB per variable."""
+"""The maximum size of a caller's encoded rules and settings. Linux allows 128 KiB per variable."""
 _SETTINGS_DIRECTORY = "oah.settings_directory"
 """Metadata key for the configuration directory in a session's variables, whose values the API does not return."""
 _PREFERS_SETTINGS = "oah.prefers_settings"

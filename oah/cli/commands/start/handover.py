@@ -55,9 +55,10 @@ def build_handover(session: documents.Session, data_dir: Path) -> Handover:
 def _read_delegate(
     lead: documents.Session, agent: str, data_dir: Path, choice: EnvironmentChoice, keys: CallerKeys | None
 ) -> CallerKeys:
-    """Read what the user's own session with this agent would get. The lead's variables win.
+    """Read the user's keys and settings for an agent to which the lead may delegate.
 
-    `keys` are the lead's, if it has the same agent.
+    They are those that the user's own session with `agent` would get, except that the lead's variables take precedence.
+    `keys` are the lead's keys, if the lead uses the same agent.
     """
     profile = find_profile(data_dir, agent)
     caller = CallerEnvironment(agent, profile)

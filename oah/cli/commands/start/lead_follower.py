@@ -24,7 +24,10 @@ _STOP_SECONDS = 30
 
 
 class LeadFollower:
-    """Each run's stream has a thread. Only the calling thread prints, so nothing interrupts a question."""
+    """Shows the progress of a lead's run and of its children's runs in the terminal.
+
+    Each run's event stream has a thread. Only the calling thread prints, so nothing interrupts a question.
+    """
 
     def __init__(self, client: Client, lead: RunFollower) -> None:
         self._client = client

@@ -180,7 +180,10 @@ def list_served(client: Client, programs: Sequence[Drivers], pool: str) -> list[
 
 
 def _list_withdrawn(client: Client, pool: str) -> set[tuple[str, str]]:
-    """Return the profiles that a pool's workers do not serve, with the reasons. A key may not list workers."""
+    """Return the profiles that a pool's workers do not serve, with the reasons.
+
+    The result is empty if the API key is not allowed to list workers.
+    """
     try:
         workers = client.workers()
     except Forbidden:

@@ -15,7 +15,7 @@ from oah.core.model.sessions.settings_layout import SettingsLayout
 
 _DEFAULT_PROVIDERS = ("", "openai")
 _NO_KEY = "no-key-required"
-"""A provider that needs no key gets this one, and never the key that the user has exported for another."""
+"""The dummy API key for a provider that needs none, so that it never gets the user's key for another provider."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

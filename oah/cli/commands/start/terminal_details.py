@@ -68,7 +68,10 @@ def _parse_object(line: str) -> dict[str, object] | None:
 
 
 def _list_values(values: Mapping[str, object], indent: str) -> Iterator[str]:
-    """Yield every value, because the user approves all of them."""
+    """Yield a tool call's input as indented `name: value` lines.
+
+    Nothing is omitted, because the user approves it all.
+    """
     for name, value in values.items():
         nested = {str(number): each for number, each in enumerate(value, 1)} if isinstance(value, list) else value
         if isinstance(nested, dict) and nested:

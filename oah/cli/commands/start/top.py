@@ -32,10 +32,10 @@ if TYPE_CHECKING:
 _MAX_RUNS = 15
 _MAX_PROBLEMS = 5
 _MAX_WORKERS = 20
-"""A larger fleet is summarized by pool."""
+"""The most workers that the dashboard lists. A larger fleet is summarized by pool."""
 _MIN_REFRESH_SECONDS = 0.2
 _SHORT_ID_LENGTH = 8
-"""Taken from the end of an ID, because its start is a timestamp that many IDs share."""
+"""The number of an ID's last characters to show. Its start is a timestamp that many IDs share."""
 _POOL_COLUMN_NAMES = ("POOL", "LOAD", "READY", "RUNNING", "WAITING", "SLOTS", "IDLE", "DESIRED", "OLDEST", "P95")
 
 

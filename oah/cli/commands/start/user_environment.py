@@ -56,7 +56,10 @@ _LINKED = {
 _NOT_LINKED = re.compile(
     r"agents|agent-memory|hooks|plugins|projects|plans|rules|tasks|teams|worktrees|.*(memories|sessions?|cache|te?mp).*"
 )
-"""These directories can approve a call, or hold state that belongs to the session."""
+"""Matches the directories of the user's agent configuration that are not linked into a session's home.
+
+Their files can approve a tool call, or hold state that belongs to the session.
+"""
 _OWN_LINKS = ("plugins", "hooks.json")
 _PROJECT_FILES: Mapping[str, tuple[tuple[str, Callable[[str], Any]], ...]] = {
     "permission_lists": (("settings.json", json.loads), ("settings.local.json", json.loads)),
@@ -64,11 +67,11 @@ _PROJECT_FILES: Mapping[str, tuple[tuple[str, Callable[[str], Any]], ...]] = {
 }
 _SUBAGENT_SUFFIXES = {"permission_lists": ".md", "prefix_rules": ".toml"}
 _PROXY_VARIABLES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "http_proxy", "https_proxy", "all_proxy")
-"""Every agent gets these, including their passwords."""
+"""The proxy variables, which every agent gets with any passwords in them."""
 _SCREEN_VARIABLES = ("CI", "NO_COLOR", "FORCE_COLOR")
-"""These change what a program draws."""
+"""The environment variables that change what a program draws on its terminal screen."""
 _CHECKOUT_VARIABLES = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
-"""These would lead git from a worktree back to the user's checkout."""
+"""The environment variables that would lead git from a worktree back to the user's checkout."""
 _UNDECODED_BYTE = re.compile(r"[\ud800-\udfff]")
 
 
@@ -175,7 +178,7 @@ class UserEnvironmentReader:
         return names
 
     def _report_withheld(self, withheld: list[str], variables: Mapping[str, str]) -> str:
-        """Tell the user which credentials the agent lacks, and return the same for the model."""
+        """Add a notice for the user about the credentials that the agent lacks, and return a note for the model."""
         names = ", ".join(f"the credentials in {name}" if name in variables else name for name in withheld)
         remedy = f"pass one with --pass-env NAME, or always by listing it in {_find_names_file()}"
         agent = f"the lead, {self._profile.name}" if "delegate_to" in self._session else "the agent"
@@ -187,7 +190,10 @@ class UserEnvironmentReader:
         )
 
     def _report_shared_tools(self, variables: Mapping[str, str]) -> str:
-        """Warn if a worktree's tools are installed in the checkout, and return the same for the model."""
+        """Warn the user if a worktree session would run tools that are installed in the main checkout.
+
+        Returns a matching warning for the model, or an empty text.
+        """
         worktree = self._session.get("worktree")
         places = (variables.get("VIRTUAL_ENV", ""), *variables.get("PATH", "").split(os.pathsep))
         shared = next((each for each in places if worktree and Path(each).is_relative_to(worktree["repo"])), None)
@@ -340,7 +346,10 @@ class UserEnvironmentReader:
 
 
 def _describe_linked_instructions(links: Mapping[str, str]) -> str:
-    """Give the model the real paths. The program shows it the links in the session's home, which it cannot edit."""
+    """Return a note that gives the model the real paths of the user's global instruction files.
+
+    The agent program shows the model only the links in the session's home, which the model cannot edit.
+    """
     paths = ", ".join(target for name, target in links.items() if name.endswith(".md") and "/" not in name)
     return paths and f"The user's global instructions are in {paths}. Read and edit them there, not through a link."
 
