@@ -78,6 +78,21 @@ def test_reply_is_exact_streamed_and_recorded(harness: Bench) -> None:
     assert "abab" in agent.live_view.screen().text
 
 
+def test_burst_of_text_and_calls_is_reported_in_order(harness: Bench) -> None:
+    class Ordered(HeldTurn):
+        def on_step(self, report):
+            if report.kind == "tool":
+                self.on_output(")" if report.outcome else "(")
+
+    actions = []
+    for name in "abcdef":
+        call = {"sessionUpdate": "tool_call", "toolCallId": name, "status": "completed"}
+        actions += [["say", name], ["update", call]]
+    control = Ordered()
+    harness.turn(harness.open("minimal"), script(*actions), control=control)
+    assert "".join(control.text.split()) == "a()b()c()d()e()f()"
+
+
 def test_stray_output_and_unknown_messages_are_tolerated(harness: Bench) -> None:
     actions = ["request", "fs/read_text_file"], ["shell", "echo banner"], ["update", {"sessionUpdate": ["new"]}]
     result = harness.turn(harness.open("minimal"), script(*actions))

@@ -46,6 +46,11 @@ class StepLog:
         """Whether a tool call has started and not ended."""
         return bool(self._open_tools)
 
+    @property
+    def has_reports(self) -> bool:
+        """Whether `take_reports` would return any."""
+        return bool(self._reports)
+
     def has_other_tools(self, call_id: str) -> bool:
         """Return whether a tool call besides this one is open."""
         return bool(self._open_tools.keys() - {call_id})

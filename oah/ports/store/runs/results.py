@@ -18,10 +18,15 @@ from oah.ports.store.types import OutputChunk, RunFence
 
 @record
 class AgentStep:
-    """A step report whose `call_id` is unique within the attempt."""
+    """A step report whose `call_id` is unique within the attempt.
+
+    `reported_at` is the value of `time.monotonic()` at the report. It keeps the step's times right if the write is
+    delayed, for example by an outage. Without it, the step gets the time of the write.
+    """
 
     fence: RunFence
     report: StepReport
+    reported_at: float | None = None
 
 
 AgentActivity = AgentStep | OutputChunk

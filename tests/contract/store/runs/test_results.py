@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from datetime import date, timedelta
 
@@ -151,3 +152,22 @@ def test_rejected_upload_keeps_the_earlier_one(store_driver: StoreDriver) -> Non
 def test_warning_with_unstorable_text_is_sanitized(store_driver: StoreDriver, usage: Usage) -> None:
     settlement = complete_run(store_driver, RunReport(usage=usage, warnings=("a\0", "b\ud800")))
     assert store_driver.run(settlement.fence.run_id).report.warnings == ("a\ufffd", "b\ufffd")
+
+
+@pytest.mark.parametrize("batch_size", [1, 2])
+@pytest.mark.parametrize(("start_age", "end_age", "hours"), [(3, 1, 2), (1, 1, 0), (1, 2, 0)])
+def test_delayed_step_keeps_its_times_and_never_ends_before_it_starts(
+    store_driver, batch_size, start_age, end_age, hours
+):
+    run = store_driver.submit()
+    fence = fence_of(store_driver.start())
+    steps = [
+        AgentStep(fence, StepReport("1", StepKind.TOOL, "Bash", outcome), time.monotonic() - age * 3600)
+        for outcome, age in ((None, start_age), (StepOutcome.COMPLETED, end_age))
+    ]
+    store_driver.store.agent_steps.record(steps[:batch_size])
+    store_driver.store.agent_steps.record(steps)
+    (step,) = store_driver.store.runs.list_steps(run.id)
+    assert round((run.created_at - step.at) / timedelta(hours=1)) == start_age
+    assert round((step.ended_at - step.at) / timedelta(hours=1)) == hours
+    assert step.ended_at >= step.at
