@@ -165,11 +165,13 @@ class RepositoryCalls(ClientBase):
         body = omit_none(pull_request=pull_request, rules=rules)
         return self._fetch(documents.RunReceipt, "POST", path, body=body, params=params)
 
-    def session_diff(self, session_id: Ref) -> bytes:
+    def session_diff(self, session_id: Ref, *, unapplied: bool = False) -> bytes:
         """Get a session's whole change since its base commit.
 
         Args:
-            session_id: ID of a session with a repository or a worktree.
+            session_id: ID of a session with a repository or a worktree, or of a lead's child.
+            unapplied: For a lead's child, get only the work that the lead's files lacked at the start of its latest
+                task. The patch then starts from those files.
 
         Returns:
             A patch for `git apply`, as of the last finished run.
@@ -177,13 +179,15 @@ class RepositoryCalls(ClientBase):
         Raises:
             NotFound: With code `no_diff` if no run has captured it.
         """
-        return self._api.call("GET", f"/v1/sessions/{quote_id(session_id)}/diff").content
+        params = omit_none(unapplied=unapplied or None)
+        return self._api.call("GET", f"/v1/sessions/{quote_id(session_id)}/diff", params=params).content
 
-    def session_diff_base(self, session_id: Ref) -> bytes:
+    def session_diff_base(self, session_id: Ref, *, unapplied: bool = False) -> bytes:
         """Get the lead's files from which its child's change starts. This needs the `run` scope.
 
         Args:
             session_id: ID of a lead's child.
+            unapplied: Get the files of the child's latest task instead of its first one.
 
         Returns:
             A pack for `git unpack-objects`, or nothing if none is stored. `git apply --3way` needs its objects.
@@ -191,7 +195,8 @@ class RepositoryCalls(ClientBase):
         Raises:
             NotFound: With code `no_diff` if the session is not a lead's child.
         """
-        return self._api.call("GET", f"/v1/sessions/{quote_id(session_id)}/diff/base").content
+        params = omit_none(unapplied=unapplied or None)
+        return self._api.call("GET", f"/v1/sessions/{quote_id(session_id)}/diff/base", params=params).content
 
     def publish(
         self,

@@ -18,9 +18,16 @@ class FileExchange(Protocol):
     """The files of one attempt. Methods raise OahError or OSError, and must not be called concurrently."""
 
     def receive(self, name: str, files: SharedFiles | None) -> Delivery | None:
-        """Give a child its lead's commit and files, with its own unapplied work on top. Its session diff starts there.
+        """Give a child its lead's commit and files, with its own unapplied work on top.
 
         Returns None if an earlier run has received these files.
+        """
+        ...
+
+    def adopt_lead_edits(self) -> None:
+        """Count the lead's edits that a child has received so far as part of the child's whole change.
+
+        A worker of release 0.8.0 counts them so. If a later patch lacked them, that release's `apply` would undo them.
         """
         ...
 

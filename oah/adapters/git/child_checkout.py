@@ -1,8 +1,15 @@
 """Bring a lead's commit and files into its child's repository, and keep the child's unapplied work on top of them.
 
-The child's start ref names a commit with the lead's files. That is the base of the child's session diff. Its message
-records the delivery, so a snapshot restores that record together with the files. The ref moves last, so the next
-attempt repeats an interrupted delivery.
+Two refs name commits with the lead's files. The *start ref* has those of the first task, and never moves. The *task
+ref* has those of the latest further task. Each commit's message records the delivery, so a snapshot restores that
+record together with the files. A ref is written last, so the next attempt repeats an interrupted delivery.
+
+The child's *own tree* is the start ref's tree with all of the child's edits, and without the lead's later ones. The
+task ref's first parent has the own tree as of the delivery, and its second parent the child's files just after it. Any
+later difference from the second parent is the child's work, which is replayed on the first.
+
+The child's whole change leads from the start ref to its own tree. Its unapplied change leads from the task ref to its
+files.
 """
 
 from __future__ import annotations
@@ -14,7 +21,7 @@ from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from oah.adapters.git.command import name_start_ref
+from oah.adapters.git.command import name_start_ref, name_task_ref
 from oah.adapters.git.staging import Staging, read_blob
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.delegation import LEAD, Delivery, SharedFiles
@@ -36,10 +43,9 @@ class ChildCheckout:
 
     def receive(self, files: SharedFiles | None) -> Delivery | None:
         """See `FileExchange`."""
-        ref = name_start_ref(self.run.session_id)
         with self.open_staging() as staging:
             staging.skip_downloads()
-            shown = staging.call("g", "log", "-1", "--format=%T%n%B", ref, "--", tolerate=(128,))
+            shown = staging.call("describe_lead_files")
             start, _, message = shown.decode(errors="replace").partition("\n")
             taken = json.loads(message) if message.startswith("{") else {}
             if start and (files is None or "head" not in files or taken.get("blob") == files["blob"]):
@@ -52,11 +58,28 @@ class ChildCheckout:
             else:
                 pack = read_blob(self.blobs, files["blob"])
                 staging.call_all(("store_pack", "yes"), *self._connect_history(files), stdin=pack)
+        own = self._commit_own_tree(files["tree"]) if start else None
         delivery = self._update(files, start)
+        parents = ("-p", own, "-p", self._commit_delivered(files["tree"])) if own else ()
+        ref = name_task_ref(self.run.session_id) if start else name_start_ref(self.run.session_id)
         record = json.dumps({"blob": files["blob"], "run": self.run.id, "delivery": asdict(delivery)})
         with self.open_staging() as staging:
-            staging.call("mark_start", ref, files["tree"], stdin=record.encode())
+            staging.call("mark_start", ref, files["tree"], *parents, stdin=record.encode())
         return delivery
+
+    def _commit_own_tree(self, lead_files: str) -> str:
+        with self.open_staging() as staging:
+            staging.stage()
+            commit = staging.call("commit_own_tree").decode().strip()
+            staging.call("keep_commit", commit, lead_files)
+        return commit
+
+    def _commit_delivered(self, lead_files: str) -> str:
+        with self.open_staging() as staging:
+            tree = staging.stage(lead_files=lead_files)
+            commit = staging.call("commit_tree", "-m", "Delivered files", tree).decode().strip()
+            staging.call("keep_commit", commit, lead_files)
+        return commit
 
     def _connect_history(self, files: SharedFiles) -> list[tuple[str, ...]]:
         directory, head = files.get("git_directory"), files.get("head")

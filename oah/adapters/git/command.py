@@ -22,8 +22,13 @@ _LIBRARIES = ("stage.sh", "clone.sh", "moves.sh", "history.sh", "salvage.sh", "e
 
 
 def name_start_ref(session_id: str) -> str:
-    """Return the ref of the commit with which a child got its lead's files."""
+    """Return the ref of the commit with which a child first got its lead's files."""
     return f"refs/oah/start/{session_id}"
+
+
+def name_task_ref(session_id: str) -> str:
+    """Return the ref of the commit with which a child last got newer files from its lead."""
+    return f"refs/oah/task/{session_id}"
 
 
 def shell_prelude(*settings: str) -> str:

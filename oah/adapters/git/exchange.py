@@ -1,6 +1,6 @@
 """Move files between a lead and its children with git.
 
-Each task brings the child a pack with the lead's commit and files. The child returns its session diff, which starts at
+Each task brings the child a pack with the lead's commit and files. The child returns a patch that starts at
 those files. The lead's home has a record of each child's last applied change, so a checkpoint restores it together with
 the files. That record only says what to look for. The lead's files decide whether they still have the change.
 """
@@ -86,6 +86,11 @@ class GitExchange:
             is_clone=self._session.repository is not None,
         )
         return checkout.receive(files)
+
+    def adopt_lead_edits(self) -> None:
+        """See `FileExchange`."""
+        with self._open(Path(self._place.cwd)) as staging:
+            staging.call("forget_own_tree")
 
     def copy_ignored(self, source: str, paths: Sequence[str]) -> list[str]:
         """See `FileExchange`. Only the copying command sees a lead's own directory."""
@@ -177,6 +182,8 @@ class GitExchange:
     def apply(self, child: Child, change: DiffSummary, forbids: Callable[[str], bool]) -> Merge:
         """See `FileExchange`."""
         parts = self.read_change(change)
+        whole = child.whole_change or change
+        whole_parts = parts if whole == change else self.read_change(whole)
         with self._open() as staging:
             current = staging.stage()
             applied = self._find_applied(staging, current, child)
@@ -202,9 +209,12 @@ class GitExchange:
         conflicts = [each for each in conflicts if each not in resolved]
         withheld = [each.path for each in parts if each not in allowed]
         before = {**earlier.get("before", {}), **{each.path: each.old for each in touched}}
-        record: dict[str, Any] = {"digest": change.digest, "base": applied.start, "blob": change.blob, "before": before}
+        record: dict[str, Any] = {"part": change.digest, "base": applied.start, "blob": change.blob, "before": before}
         record |= {"conflicts": conflicts, "marked": marked, "withheld": withheld}
-        self._locate_record(child.session.id).replace(json.dumps(record).encode() + b"\n")
+        # Release 0.8.0 merges from the whole change: it reads that digest, and that patch after the first line.
+        header = json.dumps({**record, "digest": whole.digest}).encode()
+        patch = b"".join(each.text for each in whole_parts if not withhold(each))
+        self._locate_record(child.session.id).replace(header + b"\n" + patch)
         is_repeat = is_same and not touched
         return Merge(
             merged=merged, conflicts=conflicts, withheld=withheld, is_repeat=is_repeat, reworked=applied.reworked
@@ -285,13 +295,19 @@ class GitExchange:
         return Tree(Path(self._place.home), (user.uid, user.gid)).file(f".oah-applied-{child}")
 
     def _read_record(self, child: Child, *, of_any_base: bool = False) -> tuple[dict[str, Any], bytes]:
-        """Return the record unless a later task has started from newer files. Release 0.8.0 appended the patch."""
+        """Return the record unless a later task has started from newer files.
+
+        Its `digest` identifies the merged patch. That patch is returned too if release 0.8.0 wrote the record.
+        """
         try:
             with self._locate_record(child.session.id).open() as file:
                 header, _, patch = file.read(MAX_BYTES).partition(b"\n")
             record = dict(json.loads(header))
         except (FileNotFoundError, TypeError, ValueError):
             return {}, b""
+        if "part" in record:
+            record["digest"] = record["part"]
+            patch = b""
         is_current = of_any_base or workplace.is_base(child, record.get("base"))
         return (record, patch) if is_current and re.fullmatch(r"\w*", str(record.get("digest") or "")) else ({}, b"")
 

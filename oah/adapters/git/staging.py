@@ -54,8 +54,13 @@ class Staging(GitBaseline):
         """Write pointers for LFS files, because these commands have no credentials."""
         self._env["GIT_LFS_SKIP_SMUDGE"] = "1"
 
-    def stage(self) -> str:
-        """Return the tree of the current files. Later commands use the private index and objects."""
+    def stage(self, *, lead_files: str | None = None) -> str:
+        """Return the tree of the current files. Later commands use the private index and objects.
+
+        `lead_files` is a tree that a child has just received, and that its task ref does not name yet.
+        """
+        if lead_files is not None:
+            self._env["OAH_TASK_REF"] = lead_files
         self._create(self._redirect_writes())
         return self._tree
 

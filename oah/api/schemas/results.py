@@ -46,7 +46,9 @@ def diff_document(diff: DiffSummary | None) -> documents.DiffSummary | None:
     """Serialize the size of a diff."""
     if diff is None:
         return None
-    fields = {name: value for name, value in asdict(diff).items() if name not in ("blob", "digest", "base")}
+    fields = {
+        name: value for name, value in asdict(diff).items() if name not in ("blob", "digest", "base", "unapplied")
+    }
     return cast("documents.DiffSummary", fields)
 
 

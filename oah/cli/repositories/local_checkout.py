@@ -18,7 +18,9 @@ _APPLY = ("apply", "--whitespace=nowarn")
 _STAGE = ("update-index", "--add", "--remove", "-z", "--stdin")
 
 
-def apply_patch(patch: bytes, directory: Path, session_id: str, *, child_base: bytes | None = None) -> list[str]:
+def apply_patch(
+    patch: bytes, directory: Path, session_id: str, *, base: bytes = b"", is_partial: bool = False
+) -> list[str]:
     """Merge a patch into the working tree around `directory`, and return the files that have conflicts.
 
     Uncommitted edits and renames take part in the merge, and the index stays as it is. Raises Conflict, with no file
@@ -27,19 +29,22 @@ def apply_patch(patch: bytes, directory: Path, session_id: str, *, child_base: b
     The patch is the session's whole change, so it would conflict with its own earlier version. The effect of each call
     is therefore recorded, and the next call first takes back the files in which it is still intact.
 
-    `child_base` is the pack with the files from which the change of a lead's child starts. Such a base moves with each
-    task and then includes the applied work, so a file is taken back only if its patch starts from the same content.
+    Args:
+        base: A git pack with the files from which the patch starts, if no commit may have them.
+        is_partial: Whether the patch has only a child's unapplied work. Its base moves with each task, so it has a
+            record of its own, and a file is taken back only if its patch starts from the same content.
     """
     located = run_git(directory, "rev-parse", "--show-toplevel", "--absolute-git-dir")
     if located.returncode:
         raise InvalidRequest(f"{directory} is not in a git repository", hint="change to your checkout first")
     top, git_dir = map(Path, os.fsdecode(located.stdout).splitlines())
-    record = git_dir / "oah-applied" / f"{session_id}.patch"
+    record = git_dir / "oah-applied" / f"{session_id}{'-unapplied' * is_partial}.patch"
     earlier = split_patch(record.read_bytes()) if record.exists() else []
     given = split_patch(patch)
     sources = {each.path: each.source_id for each in given}
-    if child_base is not None:
-        run_git(top, "unpack-objects", "-q", stdin=child_base)
+    if base:
+        run_git(top, "unpack-objects", "-q", stdin=base)
+    if is_partial:
         known = record.with_suffix(".sources")
         unmoved = dict(sources.items() & json.loads(known.read_bytes()).items()) if known.exists() else {}
         earlier = [each for each in earlier if each.path in unmoved]
@@ -58,7 +63,7 @@ def apply_patch(patch: bytes, directory: Path, session_id: str, *, child_base: b
     merged = zip(given, files, strict=True)
     applied = {each.path: each.result_id for each, moved in merged if not (each.binary and moved.path in conflicts)}
     record.with_suffix(".json").write_text(json.dumps(applied), encoding="ascii")
-    if child_base is not None:
+    if is_partial:
         record.with_suffix(".sources").write_text(json.dumps(sources), encoding="ascii")
     return conflicts
 

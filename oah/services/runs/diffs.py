@@ -30,18 +30,25 @@ def read_diff(run: Run, blobs: Blobs, *, with_secrets: bool) -> bytes:
     return _read_patch(f"run {run.id}", diff, blobs, with_secrets=with_secrets)
 
 
-def read_session_diff(session: Session, store: RepositoryStore, blobs: Blobs, *, with_secrets: bool) -> bytes:
-    """Return the session's change since its base commit, as of its last finished run. Raises as `read_diff`."""
+def read_session_diff(
+    session: Session, store: RepositoryStore, blobs: Blobs, *, with_secrets: bool, unapplied: bool = False
+) -> bytes:
+    """Return the session's change since its base commit, as of its last finished run. Raises as `read_diff`.
+
+    With `unapplied`, the change of a lead's child starts from the lead's files as of its latest task instead.
+    """
     diff = store.last_session_diff(session.id)
     if diff is None:
         has_base = session.repository is not None or session.worktree is not None
         reason = "no finished run has captured it" if has_base else "it has neither a repository nor a worktree"
         raise NotFound(f"session {session.id} has no diff: {reason}", code="no_diff")
-    return _read_patch(f"session {session.id}", diff, blobs, with_secrets=with_secrets)
+    return _read_patch(f"session {session.id}", diff.for_lead if unapplied else diff, blobs, with_secrets=with_secrets)
 
 
-def read_child_base(session: Session, store: DelegationStore, blobs: Blobs, *, with_secrets: bool) -> bytes:
-    """Return the git pack with the files from which a child's change starts. It is empty if none is stored.
+def read_child_base(
+    session: Session, store: DelegationStore, blobs: Blobs, *, with_secrets: bool, unapplied: bool
+) -> bytes:
+    """Return the git pack from which a child's whole or `unapplied` change starts. It is empty if none is stored.
 
     Raises:
         NotFound: `no_diff`, if the session is not a lead's child.
@@ -53,7 +60,7 @@ def read_child_base(session: Session, store: DelegationStore, blobs: Blobs, *, w
         message = f"the base of session {session.id} may contain a secret"
         raise Forbidden(message, code="diff_contains_secret", hint="use a key with the run scope")
     children = store.list_children(session.workspace_id, delegated["lead"], name=delegated["name"])
-    base = next(map(find_base, children), None)
+    base = find_base(children[0], of_whole_change=not unapplied) if children else None
     return (blobs.get(base["blob"]) if base else None) or b""
 
 

@@ -16,7 +16,15 @@ from oah.core.dialogue.user_settings import parse_json_settings
 from oah.core.model.runs.question import Question
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.turn import FollowUp, Turn
-from oah.core.model.sessions.delegation import MAX_MESSAGES, Child, Delivery, Merge, SharedFiles, read_delegated
+from oah.core.model.sessions.delegation import (
+    MAX_MESSAGES,
+    Child,
+    Delivery,
+    Merge,
+    SharedFiles,
+    get_latest_files,
+    read_delegated,
+)
 from oah.core.model.sessions.session import Session
 from oah.core.policy.delegation import texts
 from oah.core.policy.delegation.merges import EditLimits, is_withheld
@@ -93,7 +101,7 @@ class AttemptDelegation:
         """Give a child its lead's files, or read which changes a lead has applied. Raises OahError."""
         try:
             if (delegated := read_delegated(self._session)) is not None:
-                self._receive(delegated["name"], delegated["files"], stop_agent)
+                self._receive(delegated["name"], get_latest_files(delegated), stop_agent)
                 return
             for child in self._list_children() if self._files.home.cwd_is_older else ():
                 self._exchange.forget_applied(child.session.id)
@@ -106,6 +114,8 @@ class AttemptDelegation:
     def _receive(self, name: str, files: SharedFiles | None, stop_agent: Callable[[], None]) -> None:
         home, access = self._files.home, self._control.access
         self._services.directories.open(self._session, home)
+        if self._has_diff_of_older_worker():
+            self._exchange.adopt_lead_edits()
         delivery = self._exchange.receive(name, files)
         if files is None or (delivery is None and not (home.restored or home.cwd_is_older)):
             return
@@ -124,6 +134,11 @@ class AttemptDelegation:
         self._report_gaps("to_child", gaps)
         if self._profile.has_model and not self._run.allows_command:
             self._briefing = texts.brief_child(name, files, found, gaps, cwd=home.cwd)
+
+    def _has_diff_of_older_worker(self) -> bool:
+        """Return whether a worker of release 0.8.0, which records no base, has captured the child's last change."""
+        diff = self._control.store.repositories.last_session_diff(self._session.id)
+        return diff is not None and diff.error is None and diff.base is None
 
     def _report_gaps(self, direction: str, gaps: Sequence[str]) -> None:
         for text in gaps:
@@ -287,11 +302,10 @@ class AttemptDelegation:
                 self._report_gaps("to_lead", [texts.describe_left_behind(left, self._files.home.cwd)])
             self._reconcile_applied(self._services.store, inspects=True)
             for child in self._services.store.list_children(self._session.workspace_id, self._session.id):
-                change = f"the change of {child.name}"
                 if child.has_unapplied_change and not self._was_warned_of(child):
-                    self._warn(f"{change} was not applied; get it with: oah session apply {child.session.id}")
+                    self._warn(texts.describe_unapplied(child))
                 if paths := self._exchange.list_unresolved(child):
-                    self._warn(f"{change} has left conflict markers in {', '.join(paths)}")
+                    self._warn(f"the change of {child.name} has left conflict markers in {', '.join(paths)}")
         except (OahError, OSError, ValueError) as error:
             self._warn(f"cannot check whether the children's changes were applied: {error}")
 

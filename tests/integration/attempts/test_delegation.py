@@ -4,8 +4,10 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from oah.adapters.homes.snapshots.access import BlobSnapshots
+from oah.cli.main import oah
 from oah.client import Client as OahClient
 from oah.core.model.sessions.delegation import MAX_MESSAGES
 from oah.core.policy.delegation.texts import TIME_IS_UP
@@ -16,7 +18,7 @@ from tests.support import eventually
 from tests.support.agents.scripted_agent import CANCELLED, failure
 from tests.support.harnesses.agent_mail import NOW
 from tests.support.harnesses.api import EPOCH
-from tests.support.harnesses.delegation import OTHER, Player, call_tool, start_lead, start_worker
+from tests.support.harnesses.delegation import OTHER, Player, call_tool, finish_task, start_lead, start_worker
 
 pytestmark = pytest.mark.expensive
 
@@ -241,6 +243,29 @@ def test_each_task_starts_from_the_leads_files_and_only_the_leads_check_decides(
     lead.end()
     result = site.result(lead.run)
     assert (result["code"], result["check"]["status"], result["warnings"]) == (None, "passed", [])
+
+
+def test_commands_get_a_childs_whole_change_or_only_its_unapplied_work(site, monkeypatch):
+    def invoke(command, cwd):
+        monkeypatch.chdir(cwd)
+        return CliRunner().invoke(oah, command.split()[1:], env=site.command_env).exit_code
+
+    site.client.set_secret("word", "dummy-secret-word")
+    lead = start_lead(site, repository=site.repository(), env={"WORD": {"secret": "word"}})
+    finish_task(lead, "echo 1 > file")
+    lead("apply", name="parser")
+    lead.shell("sed -i s/7/dummy-secret-word/ app")
+    finish_task(lead, "echo 2 >> file; sed -i s/9/nine/ app")
+    lead.end()
+    [warning] = site.result(lead.run)["warnings"]
+    assert invoke(warning.rpartition(": ")[2], lead.turn.spec.cwd) == 0
+    assert invoke("oah session apply ses_2", site.server.clone) == 0
+    assert lead.read("file") == (site.server.clone / "file").read_text() == "1\n2\n"
+    assert invoke(f"oah session apply --unapplied {site.session}", site.server.clone) != 0
+    with OahClient(site.command_env["OAH_API_URL"], site.client.create_key("r", scopes=["read"])["secret"]) as reader:
+        assert b" 7\n 8\n-9\n+nine\n" in reader.session_diff("ses_2")
+        with pytest.raises(Forbidden):
+            reader.session_diff("ses_2", unapplied=True)
 
 
 def test_ignored_files_reach_the_child_but_not_the_blob_store(site):

@@ -2,6 +2,7 @@
 
 import json
 import random
+import re
 import shutil
 from dataclasses import replace
 from itertools import count
@@ -146,7 +147,7 @@ def test_change_is_merged_from_its_own_base_if_the_next_task_never_ran(pair):
 def test_command_merges_from_the_same_base_and_keeps_the_work_of_earlier_tasks(pair):
     def apply():
         base = pair.blobs.get(find_base(pair.child)["blob"])
-        assert apply_patch(pair.blobs.get(pair.change.blob), pair.lead.cwd, "ses_kid", child_base=base) == []
+        assert apply_patch(pair.blobs.get(pair.change.blob), pair.lead.cwd, "ses_kid", base=base, is_partial=True) == []
 
     pair.lead.shell("echo draft >> a")
     pair.task(ADD_POINTER)
@@ -160,9 +161,46 @@ def test_command_merges_from_the_same_base_and_keeps_the_work_of_earlier_tasks(p
     assert (pair.lead.read("a"), pair.lead.read("ptr")) == (expected, "better\n")
 
 
+def read_whole_change(pair):
+    """Return the lines that the child's whole change adds or removes, by file."""
+    files = pair.exchange.read_change(pair.whole)
+    return {each.path: re.findall(r"(?m)^[+-].*", each.text.decode().partition("\n@@")[2]) for each in files}
+
+
+@pytest.mark.journey
+@pytest.mark.parametrize("is_applied", [True, False])
+def test_whole_change_has_the_work_of_every_task_and_no_edit_of_the_lead(pair, is_applied):
+    pair.task(ADD_POINTER)
+    for number in (4, 7):
+        if is_applied:
+            pair.apply()
+        pair.lead.shell(f"sed -i 's/line {number}/mine/' a; echo mine > {number}.log; git add -f {number}.log")
+        pair.task(f"echo fix {number} >> a; git gc -q --prune=now")
+    assert read_whole_change(pair) == {"a": ["+require ptr", "+fix 4", "+fix 7"], "ptr": ["+code"]}
+    assert (pair.whole.warning, pair.whole.insertions, pair.change.insertions) == (None, 4, 1 if is_applied else 4)
+
+
+def test_whole_change_has_the_childs_version_of_the_leads_work_and_names_what_it_cannot_show(pair):
+    pair.task()
+    pair.lead.shell("echo 41 > parser; echo mistake >> a; mv b moved; sed -i '1c mine' a")
+    pair.task("echo 42 > parser; sed -i '/mistake/d;1c better' a; echo fix >> moved")
+    pair.task()
+    assert read_whole_change(pair) == {"a": ["-line 0", "+better"], "b": ["+fix"], "parser": ["+42"]}
+    assert (pair.whole.warning.rpartition(": ")[2], pair.change.warning) == ("a", None)
+
+
+def test_whole_change_keeps_the_content_of_lfs_files(pair):
+    pair.lead.shell("git lfs install >/dev/null; git lfs track '*.big' >/dev/null; git add -A; git commit -qm lfs")
+    pair.task("git lfs install --local >/dev/null; echo 1 | tee one.big > two.big")
+    pair.apply()
+    pair.lead.shell("echo mine > own.big")
+    pair.task("echo 2 >> two.big")
+    assert read_whole_change(pair) == {"one.big": ["+1"], "two.big": ["+1", "+2"]}
+
+
 def test_change_and_record_of_release_0_8_0_are_understood(pair):
     pair.task(ADD_POINTER)
-    pair.change = replace(pair.change, base=None)
+    pair.whole = replace(pair.whole, base=None)
     pair.delegated["files"] = {name: pair.delegated["files"][name] for name in ("tree", "blob", "directory")}
     pair.lead.shell(f"{ADD_POINTER}; sed -i s/code/better/ ptr")
     header = json.dumps({"digest": pair.change.digest, "conflicts": []}).encode()
@@ -198,7 +236,7 @@ def test_ignored_files_are_copied_and_adapted_but_stay_out_of_the_change(pair, t
     )
 
     def copy():
-        paths = pair.delegated["files"]["ignored"]
+        paths = pair.files["ignored"]
         assert copy_ignored(AgentUser(), lead.cwd, kid.cwd, paths, limit=100_000, own=()) == ["out", "shared"]
 
     pair.task(copy)
@@ -252,6 +290,7 @@ class Walk:
         self.excuse(self.pair.offer()["reworked"].get("kid", ()))
         self.pair.work(self.work)
         assert self.own <= self.read_lines(self.pair.kid)
+        assert self.owed <= {line[1:] for lines in read_whole_change(self.pair).values() for line in lines}
         self.undo = None  # The child now starts from the applied lines, so their removal would be the lead's own edit.
 
     def excuse(self, reworked):

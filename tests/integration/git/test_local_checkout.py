@@ -70,7 +70,9 @@ def test_conflict_keeps_both_versions(change, name):
 def connect(session, patch):
     """Return a connection to a server that has one idle session."""
     client = Mock(
-        session_diff=lambda _: patch, session_diff_base=Mock(side_effect=NotFound("no child")), runs=lambda **_: []
+        session_diff=Mock(return_value=patch),
+        session_diff_base=Mock(side_effect=NotFound("no child")),
+        runs=lambda **_: [],
     )
     client.session.return_value = session | {"title": None, "active_run_id": None, "queued_count": 0}
     return Connection(open_client=lambda *_: client, url="http://127.0.0.1:1")

@@ -1,5 +1,8 @@
 """Let a test play a lead and its children on a `Site`, and call their tools through the worker's proxy."""
 
+import json
+import shlex
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -16,6 +19,15 @@ def call_tool(url, headers, tool, **arguments):
     if "result" not in response:
         return response
     return "error: " * response["result"]["isError"] + response["result"]["content"][0]["text"]
+
+
+def build_tool_command(tool, **arguments):
+    """Return a shell command with which an agent calls a tool, and repeats the call until it can print the result."""
+    body = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": tool, "arguments": arguments}}
+    headers = f'-H "authorization: Bearer $OAH_RUN_KEY" -H "idempotency-key: {uuid.uuid4()}"'
+    data = shlex.quote(json.dumps(body))
+    call = f"curl -fsS {headers} -H content-type:application/json -d {data} $OAH_API_URL/v1/mcp"
+    return f'(. $OAH_SCRATCH/run.env; until [ -n "$answer" ]; do answer=$({call}) || exit; done; echo "$answer")'
 
 
 class Player:
@@ -55,6 +67,11 @@ class Player:
 
     def read(self, name):
         return Path(self.turn.spec.cwd, name).read_text()
+
+
+def finish_task(lead, script):
+    lead.delegate(task=script).end(script=script)
+    assert "parser has finished" in lead("wait")
 
 
 def start_worker(site, slots=2):

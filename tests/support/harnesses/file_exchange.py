@@ -11,7 +11,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.git.diffs import GitChanges
 from oah.adapters.git.exchange import GitExchange
 from oah.adapters.homes.ignored_files import copy_ignored
-from oah.core.model.sessions.delegation import Child, ChildState
+from oah.core.model.sessions.delegation import Child, ChildState, get_latest_files
 from oah.core.policy.delegation.workplace import offer_files
 from tests.support.samples.breakers import session_value
 
@@ -41,7 +41,7 @@ class Pair:
     def __init__(self, root, repository):
         self.lead, self.kid = Side(root, "lead", repository), Side(root, "kid")
         self.blobs = DirectoryBlobs(root / "blobs")
-        self.delegated = self.change = None
+        self.delegated = self.whole = None
         self._changes = GitChanges(
             blobs=self.blobs, work=root / "work", private=(), limit=1 << 20, search_path=os.environ["PATH"]
         )
@@ -51,7 +51,17 @@ class Pair:
     @property
     def child(self):
         session = session_value("ses_kid", options={"delegated": self.delegated})
-        return Child(name="kid", session=session, state=ChildState.IDLE, run=None, change=self.change, applied=None)
+        return Child(
+            name="kid", session=session, state=ChildState.IDLE, run=None, whole_change=self.whole, applied=None
+        )
+
+    @property
+    def change(self):
+        return self.child.change
+
+    @property
+    def files(self):
+        return get_latest_files(self.delegated)
 
     @property
     def exchange(self):
@@ -73,12 +83,12 @@ class Pair:
         session = self.child.session
         run = self._start_run(session)
         exchange = GitExchange(self._changes, copy_ignored, session, run, self.kid.place)
-        delivery = exchange.receive("kid", self.delegated["files"])
+        delivery = exchange.receive("kid", self.files)
         baseline = self._changes.begin(session, run, self.kid.place, continues=False)
         exchange.begin_work()
         _ = action() if callable(action) else self.kid.shell(action)
-        self.change = baseline.session_diff()
-        assert self.change.error is None, self.change.error
+        self.whole = baseline.session_diff()
+        assert (self.whole.error, self.change.error) == (None, None), self.whole
         self.list_left_behind = exchange.list_left_behind
         return delivery
 
@@ -94,11 +104,11 @@ class Pair:
 
     def lose(self, side, action):
         """Do something whose worker is then lost, so that the side returns to its last snapshot."""
-        change, paths = self.change, (side.cwd, Path(side.place.home))
+        whole, paths = self.whole, (side.cwd, Path(side.place.home))
         for number, path in enumerate(paths):
             shutil.copytree(path, self._saved / str(number), symlinks=True)
         action()
         for number, path in enumerate(paths):
             shutil.rmtree(path)
             (self._saved / str(number)).rename(path)
-        self.change = change
+        self.whole = whole

@@ -108,9 +108,79 @@ settle_unmarked() {
   ! g cat-file -e "$1:$2" 2>/dev/null || g --literal-pathspecs restore --source="$1" -- "$2"
 }
 
-# Point the ref $1 at a commit of tree $2, whose message is on standard input.
+# Point the ref $1 at a new commit, whose message is on standard input. Further arguments go to `git commit-tree`.
 mark_start() {
-  commit=$(commit_tree "$2") && g update-ref "$1" "$commit"
+  ref=$1; shift
+  commit=$(commit_tree "$@") && g update-ref "$ref" "$commit"
+}
+
+# The functions below use a child's start ref and task ref, which child_checkout.py explains.
+
+# Print the commit with the latest files that a child has got from its lead.
+find_lead_files() {
+  g rev-parse -q --verify "$OAH_TASK_REF" || g rev-parse -q --verify "$OAH_START_REF"
+}
+
+# Print the tree and the message of that commit, if there is one.
+describe_lead_files() {
+  commit=$(find_lead_files) || return 0
+  g log -1 --format=%T%n%B "$commit" --
+}
+
+# Print the tree that results if the change from tree $1 to tree $2 is made in tree $3. Tree $2 wins each conflict.
+# The merge uses an empty repository with the same objects, in which no filter or conversion changes a file.
+replay_change() (
+  if [ "$1" = "$2" ]; then echo "$3"; exit; fi
+  if [ "$1" = "$3" ]; then echo "$2"; exit; fi
+  scratch=$GIT_INDEX_FILE.replay
+  format=$(g rev-parse --show-object-format) || exit
+  export GIT_DIR="$scratch/git" GIT_WORK_TREE="$scratch/files" GIT_INDEX_FILE="$scratch/index"
+  trap 'rm -rf "$scratch"' EXIT
+  rm -rf "$scratch" && mkdir -p "$GIT_WORK_TREE" "$GIT_DIR/info" && cd "$GIT_WORK_TREE" || exit
+  echo '* -text -filter -ident !eol !merge !working-tree-encoding' > "$GIT_DIR/info/attributes"
+  g init -q --template= --object-format="$format" && g read-tree "$3" || exit
+  g -c merge.directoryRenames=false merge-recursive --theirs "$1" -- "$3" "$2" >/dev/null
+  [ $? -le 1 ] || exit 128
+  g ls-files -uz | cut -zf2- | uniq -z > ../conflicts
+  [ ! -s ../conflicts ] ||
+    g --literal-pathspecs reset -q "$2" --pathspec-from-file=../conflicts --pathspec-file-nul || exit
+  g write-tree --missing-ok
+)
+
+# Print the child's own tree for the staged files. Each further line names a file with an edit that this tree cannot
+# show, such as the removal of a line that came from the lead. If git cannot separate the lead's edits, they stay in.
+find_own_tree() {
+  if ! earlier=$(g rev-parse -q --verify "$OAH_TASK_REF^1^{tree}"); then
+    expand_lfs "$OAH_START_REF" && g write-tree --missing-ok
+    return
+  fi
+  delivered=$(g rev-parse "$OAH_TASK_REF^2^{tree}") && expand_lfs "$delivered" &&
+    current=$(g write-tree --missing-ok) || return
+  own=$(replay_change "$delivered" "$current" "$earlier") || own=$current
+  shown=$(replay_change "$earlier" "$own" "$delivered") || shown=$delivered
+  echo "$own"
+  {
+    g log -1 --format=%b "$OAH_TASK_REF^1" --
+    g -c core.quotePath=false diff-tree -r --name-only "$shown" "$current"
+  } | sed '/^$/d' | sort -u
+}
+
+# Print a new commit with the child's own tree. The body of its message has the further lines of `find_own_tree`.
+commit_own_tree() {
+  found=$(find_own_tree) || return
+  { printf 'Own work\n\n'; printf '%s\n' "$found" | sed 1d; } | commit_tree "${found%%[!0-9a-f]*}"
+}
+
+# Remove the parents of the task ref, so that the child's own tree has all of its current files.
+forget_own_tree() {
+  message=$(g log -1 --format=%B "$OAH_TASK_REF" -- 2>/dev/null) || return 0
+  printf %s "$message" | mark_start "$OAH_TASK_REF" "$OAH_TASK_REF^{tree}"
+}
+
+# Copy commit $1 from the private objects into the repository, which has tree $2 and the child's first files already.
+keep_commit() {
+  g rev-list --objects "$1" --not "$2" "$OAH_START_REF^{tree}" -- > "$GIT_INDEX_FILE.objects" &&
+    g pack-objects -q --stdout < "$GIT_INDEX_FILE.objects" | (unset GIT_OBJECT_DIRECTORY; store_pack yes)
 }
 
 # Run the text $1 of populate_worktree.sh with the git directory $2, if there is anything for it to do.

@@ -19,7 +19,7 @@ stage() {
   fi
   # A child's change starts at its lead's files, which may include some that git ignores and that no commit has.
   lead_files=
-  if [ -n "${OAH_START_REF:-}" ] && lead_files=$(g rev-parse -q --verify "$OAH_START_REF"); then
+  if [ -n "${OAH_START_REF:-}" ] && lead_files=$(find_lead_files); then
     g diff-index --cached -z --name-only --diff-filter=D "$lead_files" | keep_existing |
       g update-index --add -z --stdin 2>/dev/null || [ $status != 0 ] || status=1
   fi

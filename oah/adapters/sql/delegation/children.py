@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -24,11 +25,11 @@ from oah.core.model.access.actor import of_run
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.messaging.mailbox import SESSION_PREFIX
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.delegation import Child, ChildState, SharedFiles, read_delegated
+from oah.core.model.sessions.delegation import Child, ChildState, SharedFiles, get_latest_files, read_delegated
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.options import DELEGATED
 from oah.core.policy.delegation.texts import describe_result, is_worth_reporting
-from oah.core.policy.delegation.workplace import offer_files
+from oah.core.policy.delegation.workplace import name_later_base, offer_files
 from oah.errors import Conflict
 from oah.ports.store.delegation import Pending
 from oah.ports.store.fleet.commands import CommandKind
@@ -77,17 +78,17 @@ class DelegationRepository(Repository):
                 own = select(runs.c.id).where(runs.c.session_id == row.session_id)
                 current = connection.scalar(own.order_by(runs.c.status.not_in(ACTIVE), runs.c.position.desc()).limit(1))
                 if (session := find_session(connection, row.session_id)) is not None:
-                    change = read_last_session_diff(connection, session.id)
                     applied, _, base = (row.applied or "").partition(" ")
                     child = Child(
                         name=row.name,
                         session=session,
                         state=ChildState(row.activity),
                         run=next(iter(load_runs(connection, runs.c.id == current)), None),
-                        change=change,
-                        applied=applied if applied and change and base == (change.base or "") else None,
+                        whole_change=read_last_session_diff(connection, session.id),
+                        applied=applied or None,
                     )
-                    children.append(child)
+                    is_current = child.change is not None and base == name_later_base(child)
+                    children.append(child if is_current else replace(child, applied=None))
         return children
 
     def list_names(self, workspace_id: WorkspaceId, lead: str) -> list[str]:
@@ -132,14 +133,14 @@ class DelegationRepository(Repository):
         """See `DelegationStore`. An active run has read the option already."""
         with self._transaction([child.session.id]) as transaction:
             session = find_session(transaction.connection, child.session.id)
-            if session is not None and (delegated := read_delegated(session)) and delegated["files"] != files:
+            if session is not None and (delegated := read_delegated(session)) and get_latest_files(delegated) != files:
                 offered = offer_files(delegated, files, child.change.base if child.change else None)
                 options = {**session.options, DELEGATED: offered}
                 transaction.connection.execute(update(sessions).filter_by(id=session.id).values(options=options))
 
     def record_applied(self, child: Child, digest: str | None) -> None:
-        """See `DelegationStore`. The value includes the change's base, so that it lapses with a new task's change."""
-        base = child.change.base if child.change else None
+        """See `DelegationStore`. The value includes any later base, so that it lapses with a new task's change."""
+        base = name_later_base(child)
         applied = f"{digest} {base}" if digest and base else digest
         with self._database.write() as connection:
             connection.execute(update(delegations).filter_by(session_id=child.session.id).values(applied=applied))

@@ -183,7 +183,7 @@ def _child_document(child: Child) -> documents.Child:
         "state": child.state.value,
         "run_id": None if child.run is None else child.run.id,
         "run_status": None if child.run is None else child.run.status.value,
-        "changed_files": None if child.change is None else child.change.files,
+        "changed_files": None if child.whole_change is None else child.whole_change.files,
         "unapplied": child.has_unapplied_change,
         "usage": usage_document(child.session.usage),
     }

@@ -26,6 +26,9 @@ PACK = "application/octet-stream"
 _MAX_INLINE_FILES = 20
 _MAX_INLINE_BYTES = 16_000
 OnlyPath = Annotated[str | None, Query(description="Return only this file's part of the patch.")]
+Unapplied = Annotated[
+    bool, Query(description="For a lead's child, start from the lead's files as of the latest task, not the first.")
+]
 
 
 @router.get("/runs/{run_id}/diff", tags=["runs"], **returns_media(PATCH), **needs_scope_or_parent(Scope.READ))
@@ -43,9 +46,11 @@ def list_run_changes(run_id: PathId, state: ApiStateDep, caller: Caller) -> Resp
 
 
 @router.get("/sessions/{session_id}/diff", tags=["sessions"], **returns_media(PATCH), **needs_scope(Scope.READ))
-def get_session_diff(session_id: PathId, state: ApiStateDep, caller: Caller, path: OnlyPath = None) -> Response:
+def get_session_diff(
+    session_id: PathId, state: ApiStateDep, caller: Caller, path: OnlyPath = None, *, unapplied: Unapplied = False
+) -> Response:
     """Get a session's whole change since its base commit, as of its last finished run."""
-    return _patch_response(_read_session_patch(state, caller, session_id), path)
+    return _patch_response(_read_session_patch(state, caller, session_id, unapplied=unapplied), path)
 
 
 @router.get(
@@ -60,13 +65,17 @@ def list_session_changes(session_id: PathId, state: ApiStateDep, caller: Caller)
 
 
 @router.get("/sessions/{session_id}/diff/base", tags=["sessions"], **returns_media(PACK), **needs_scope(Scope.READ))
-def get_session_diff_base(session_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+def get_session_diff_base(
+    session_id: PathId, state: ApiStateDep, caller: Caller, *, unapplied: Unapplied = False
+) -> Response:
     """Get the lead's files from which its child's change starts, as a git pack.
 
     They may be uncommitted, so a three-way merge needs them. They are not masked, and therefore need the `run` scope.
     """
     session, context = get_visible_session(state, caller, session_id), state.context
-    pack = read_child_base(session, context.store.delegation, context.blobs, with_secrets=caller.has_scope(Scope.RUN))
+    pack = read_child_base(
+        session, context.store.delegation, context.blobs, with_secrets=caller.has_scope(Scope.RUN), unapplied=unapplied
+    )
     return Response(pack, media_type=PACK)
 
 
@@ -75,10 +84,14 @@ def _read_run_patch(state: ApiState, caller: Principal, run_id: str) -> bytes:
     return read_diff(run, state.context.blobs, with_secrets=with_secrets)
 
 
-def _read_session_patch(state: ApiState, caller: Principal, session_id: str) -> bytes:
+def _read_session_patch(state: ApiState, caller: Principal, session_id: str, *, unapplied: bool = False) -> bytes:
     session, context = get_visible_session(state, caller, session_id), state.context
     return read_session_diff(
-        session, context.store.repositories, context.blobs, with_secrets=caller.has_scope(Scope.RUN)
+        session,
+        context.store.repositories,
+        context.blobs,
+        with_secrets=caller.has_scope(Scope.RUN),
+        unapplied=unapplied,
     )
 
 

@@ -30,6 +30,9 @@ _MAX_PREVIEW_LINES = 200
 _MAX_FILE_BYTES = 20_000
 
 _stat_option = click.option("--stat", is_flag=True, help="List the changed files with their line counts.")
+_unapplied_option = click.option(
+    "--unapplied", is_flag=True, help="For a lead's child, leave out the work that the lead had before the latest task."
+)
 
 
 @click.command()
@@ -58,13 +61,14 @@ def diff(connection: Connection, /, run_id: str | None, *, stat: bool) -> None:
 @click.command("diff")
 @click.argument("session_id", metavar="[SESSION]", required=False)
 @_stat_option
+@_unapplied_option
 @pass_connection
-def session_diff(connection: Connection, /, session_id: str | None, *, stat: bool) -> None:
+def session_diff(connection: Connection, /, session_id: str | None, *, stat: bool, unapplied: bool) -> None:
     """Print a session's whole change since its base commit.
 
     Without SESSION, it is the one with a worktree of this checkout. A terminal offers a choice among several.
     """
-    patch = _fetch_change(connection, _choose_session(connection, session_id))
+    patch = _fetch_change(connection, _choose_session(connection, session_id), unapplied=unapplied)
     if stat:
         list_files(split_patch(patch), err=False)
     else:
@@ -74,8 +78,9 @@ def session_diff(connection: Connection, /, session_id: str | None, *, stat: boo
 @click.command()
 @click.argument("session_id", metavar="[SESSION]", required=False)
 @click.argument("more", metavar="[SESSION]...", nargs=-1)
+@_unapplied_option
 @pass_connection
-def apply(connection: Connection, /, session_id: str | None, more: tuple[str, ...]) -> None:
+def apply(connection: Connection, /, session_id: str | None, more: tuple[str, ...], *, unapplied: bool) -> None:
     """Merge a session's change into the current checkout.
 
     Your own edits and renames are kept, and nothing is staged or committed. Exits with 1 if files have conflict
@@ -85,20 +90,22 @@ def apply(connection: Connection, /, session_id: str | None, more: tuple[str, ..
     Several sessions are applied in order, up to the first conflict.
     """
     for name in (_choose_session(connection, session_id, hides_applied=True), *more):
-        _apply(connection, name, announces=bool(more))
+        _apply(connection, name, announces=bool(more), unapplied=unapplied)
 
 
-def _fetch_child_base(connection: Connection, session_id: str) -> bytes | None:
-    """Return the pack with the base of a lead's child, or None for another session. A read-only key gets no objects."""
+def _fetch_child_base(connection: Connection, session_id: str, *, unapplied: bool) -> bytes:
+    """Return the pack with the base of a lead's child, which is empty for another session or a read-only key."""
     try:
-        return connection.client.session_diff_base(session_id)
+        return connection.client.session_diff_base(session_id, unapplied=unapplied)
     except Forbidden:
         return b""
-    except NotFound:
-        return None
+    except NotFound as error:
+        if unapplied:
+            raise InvalidRequest(f"cannot use --unapplied: {error.message}", hint="leave the option out") from error
+        return b""
 
 
-def _apply(connection: Connection, name: str, *, announces: bool) -> None:
+def _apply(connection: Connection, name: str, *, announces: bool, unapplied: bool) -> None:
     from oah.cli.repositories.local_checkout import apply_patch
     from oah.cli.repositories.local_worktree import LocalWorktree
     from oah.core.model.changes.task import APPLIED
@@ -107,8 +114,9 @@ def _apply(connection: Connection, name: str, *, announces: bool) -> None:
     if announces:
         click.echo(f"applying session {name_session(session)}", err=True)
     session_id = session["id"]
-    patch = _fetch_change(connection, session_id)
-    conflicts = apply_patch(patch, Path.cwd(), session_id, child_base=_fetch_child_base(connection, session_id))
+    patch = _fetch_change(connection, session_id, unapplied=unapplied)
+    base = _fetch_child_base(connection, session_id, unapplied=unapplied)
+    conflicts = apply_patch(patch, Path.cwd(), session_id, base=base, is_partial=unapplied)
     if not (session.get("active_run_id") or session["queued_count"]):
         with suppress(OahError):  # Only the list of sessions depends on it, and a key may be read-only.
             metadata = {**session["metadata"], APPLIED: _get_last_run_id(session)}
@@ -278,12 +286,13 @@ def print_repository_results(run: RunReport, *, err: bool) -> None:
             click.echo(format_cell(f"pull request: {link}"), err=err)
 
 
-def _fetch_change(connection: Connection, session_id: str) -> bytes:
-    patch = connection.client.session_diff(session_id)
+def _fetch_change(connection: Connection, session_id: str, *, unapplied: bool) -> bytes:
+    patch = connection.client.session_diff(session_id, unapplied=unapplied)
     runs = connection.client.runs(session=session_id, limit=20)
     if any(run["ended_at"] is None for run in runs):
         print_warning("the session has unfinished runs, whose changes are not included")
-    latest = next((run["session_diff"] for run in runs if run["session_diff"]), None)
+    summaries = (run["diff"] if unapplied else run["session_diff"] for run in runs)
+    latest = next(filter(None, summaries), None)
     if latest and (latest["warning"] or not patch):
         click.echo(describe_diff(latest), err=True)
     return patch

@@ -22,6 +22,7 @@ class DiffSummary:
         error: Why there is no patch. The counts are None in this case.
         warning: Git's message about files that it could not read, which the patch omits.
         base: In the session diff of a lead's child, the lead's tree from which the patch starts.
+        unapplied: In the session diff of a child that has got newer files from its lead, its change since those files.
     """
 
     blob: str | None = None
@@ -34,6 +35,12 @@ class DiffSummary:
     warning: str | None = None
     contains_secret: bool = False
     base: str | None = None
+    unapplied: DiffSummary | None = None
+
+    @property
+    def for_lead(self) -> DiffSummary:
+        """The part of a child's session diff that its lead's files lacked at the start of the latest task."""
+        return self.unapplied or self
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,4 +129,8 @@ def report_from_dict(document: Mapping[str, Any] | None) -> RunReport:
 
 
 def _diff_from_dict(diff: Mapping[str, Any] | None) -> DiffSummary | None:
-    return DiffSummary(**{name: diff[name] for name in DiffSummary.__slots__ if name in diff}) if diff else None
+    if not diff:
+        return None
+    fields = {name: diff[name] for name in DiffSummary.__slots__ if name in diff}
+    fields["unapplied"] = _diff_from_dict(diff.get("unapplied"))
+    return DiffSummary(**fields)

@@ -64,7 +64,8 @@ class Delegated(TypedDict):
     """The option of a session's child.
 
     Attributes:
-        files: Those of the latest task, or None if the lead does not work in a git repository.
+        files: Those of the first task, or None if the lead did not work in a git repository.
+        latest: Those of the latest further task.
         earlier: The trees of the first task and of some later ones. A change can still start from them.
         ignored: The ignored paths of all tasks, once there is more than one.
     """
@@ -72,6 +73,7 @@ class Delegated(TypedDict):
     lead: SessionId
     name: str
     files: SharedFiles | None
+    latest: NotRequired[SharedFiles]
     earlier: NotRequired[list[SharedTree]]
     ignored: NotRequired[list[str]]
 
@@ -135,8 +137,13 @@ class Child:
     session: Session
     state: ChildState
     run: Run | None
-    change: DiffSummary | None
+    whole_change: DiffSummary | None
     applied: str | None
+
+    @property
+    def change(self) -> DiffSummary | None:
+        """The change that the lead merges. It starts from the lead's files as the child last got them."""
+        return self.whole_change and self.whole_change.for_lead
 
     @property
     def has_unapplied_change(self) -> bool:
@@ -147,6 +154,11 @@ class Child:
 def read_delegated(session: Session) -> Delegated | None:
     """Return the session's tie to its lead, if it is a child."""
     return cast("dict[str, Any]", session.options).get(DELEGATED)
+
+
+def get_latest_files(delegated: Delegated) -> SharedFiles | None:
+    """Return the lead's files from which a child's next run starts."""
+    return delegated.get("latest", delegated["files"])
 
 
 def find_lead(session: Session) -> SessionId | None:

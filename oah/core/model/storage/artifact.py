@@ -34,6 +34,11 @@ def session_diff_key(run_id: str, attempt: int) -> str:
     return f"outputs/{_sanitize_segment(run_id)}/{attempt}.session.patch"
 
 
+def unapplied_diff_key(run_id: str, attempt: int) -> str:
+    """Return the blob key of a child's change since its lead's latest files, at the end of an attempt."""
+    return f"outputs/{_sanitize_segment(run_id)}/{attempt}.unapplied.patch"
+
+
 def shared_files_key(run_id: str, digest: str) -> str:
     """Return the blob key of the git pack with which a run gives its files to a child."""
     return f"outputs/{_sanitize_segment(run_id)}/{_sanitize_segment(digest)}.pack"

@@ -34,7 +34,8 @@ def describe_result(name: str, run: Run) -> str:
     if run.status is not RunStatus.COMPLETED:
         reason = f": {run.error.code}: {run.error.message}" if run.error else ""
         lines = [f"{name} did not finish ({run.status}{reason}). {_advise(run)}"]
-    if (change := run.report.session_diff) is not None:
+    if run.report.session_diff is not None:
+        change = run.report.session_diff.for_lead
         lines.append(f"Its work so far: {_describe_change(change)}." + " Use apply to get it." * bool(change.files))
     lines += (f"Warning: {each}" for each in (*run.report.warnings, *(w.message for w in run.report.file_warnings)))
     if reply := run.result:
@@ -76,6 +77,12 @@ def describe_patch(child: Child, patch: bytes) -> str:
     if len(patch) > _MAX_PATCH_BYTES or text.encode() != patch:
         return f"{advice}\nThe patch is not shown, because it is long or is not UTF-8."
     return f"{advice}\nOr give this whole text to `git apply`.\n\n{text}"
+
+
+def describe_unapplied(child: Child) -> str:
+    """Tell a user how to get the work that a lead has not applied."""
+    option = "--unapplied " if child.whole_change and child.whole_change.unapplied else ""
+    return f"the change of {child.name} was not applied; get it with: oah session apply {option}{child.session.id}"
 
 
 def _advise(run: Run) -> str:

@@ -5,7 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 
-from oah.core.model.sessions.delegation import Child, Delegated, SharedFiles, SharedTree, read_delegated
+from oah.core.model.sessions.delegation import (
+    Child,
+    Delegated,
+    SharedFiles,
+    SharedTree,
+    get_latest_files,
+    read_delegated,
+)
 from oah.core.policy.sessions.path_rules import Original
 from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
 
@@ -38,12 +45,12 @@ def select_ignored(paths: Sequence[str], private: Sequence[str]) -> tuple[list[s
 
 def offer_files(delegated: Delegated, files: SharedFiles, base: str | None) -> Delegated:
     """Return a child's option with newer files. `base` is the tree from which its stored change starts."""
-    previous = delegated["files"]
+    previous = get_latest_files(delegated)
     replaced = SharedTree(tree=previous["tree"], blob=previous["blob"]) if previous else SharedTree(tree="", blob="")
     first, *later = [*delegated.get("earlier", []), replaced]
     older = [each for each in later[:-_RECENT_TREES] if each["tree"] == base]
     ignored = sorted({*list_copied_paths(delegated), *files.get("ignored", ())})
-    return {**delegated, "files": files, "earlier": [first, *older[-1:], *later[-_RECENT_TREES:]], "ignored": ignored}
+    return {**delegated, "latest": files, "earlier": [first, *older[-1:], *later[-_RECENT_TREES:]], "ignored": ignored}
 
 
 def list_copied_paths(delegated: Delegated) -> list[str]:
@@ -52,10 +59,11 @@ def list_copied_paths(delegated: Delegated) -> list[str]:
     return delegated.get("ignored") or (files.get("ignored", []) if files else [])
 
 
-def find_base(child: Child) -> SharedTree | None:
+def find_base(child: Child, *, of_whole_change: bool = False) -> SharedTree | None:
     """Return the lead's tree from which a child's change starts. Release 0.8.0 always used the first one."""
     trees = _list_trees(child)
-    base = (child.change and child.change.base) or trees[0]["tree"]
+    change = child.whole_change if of_whole_change else child.change
+    base = (change and change.base) or trees[0]["tree"]
     return next((each for each in reversed(trees) if each["tree"] == base and each["blob"]), None)
 
 
@@ -66,9 +74,15 @@ def is_base(child: Child, tree: object) -> bool:
     return (own or first) == (tree or first) or (not first and find_base(child) is None)
 
 
+def name_later_base(child: Child) -> str:
+    """Return the tree from which a child's change starts, or an empty text if that is the tree of its first task."""
+    base = child.change.base if child.change else None
+    return "" if base is None or is_base(child, None) else base
+
+
 def _list_trees(child: Child) -> list[SharedTree]:
     delegated = read_delegated(child.session)
-    files = delegated and delegated["files"]
+    files = delegated and get_latest_files(delegated)
     return [*(delegated.get("earlier", ()) if delegated else ()), files or SharedTree(tree="", blob="")]
 
 

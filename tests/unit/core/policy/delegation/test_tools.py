@@ -128,7 +128,9 @@ def test_long_reply_keeps_both_ends_and_its_pages_have_all_of_it():
 
 @pytest.mark.parametrize(("patch", "is_shown"), [(b"+x\n", True), (b"+x\n" * 5_000, False), (b"+x\xff\n", False)])
 def test_key_always_gets_the_command_and_only_a_small_patch(patch, is_shown):
-    child = Child(name="a", session=session_value("ses_1"), state=ChildState.IDLE, run=None, change=None, applied=None)
+    child = Child(
+        name="a", session=session_value("ses_1"), state=ChildState.IDLE, run=None, whole_change=None, applied=None
+    )
     text = describe_patch(child, patch)
     assert ("oah session apply ses_1" in text, "+x" in text) == (True, is_shown)
 
