@@ -6,6 +6,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from contextlib import contextmanager
 from pathlib import Path
 
 import psycopg
@@ -19,9 +20,18 @@ from oah.client import Client, KeyedSession
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import RELEASES, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
-from tests.support.agents import continuing_agent, real_agents
-from tests.support.harnesses.delegation import AGENT, OTHER, Player, start_lead
+from tests.support.agents import acp_agent, continuing_agent, real_agents
+from tests.support.harnesses.delegation import (
+    AGENT,
+    OTHER,
+    Player,
+    build_tool_command,
+    finish_task,
+    start_lead,
+    start_worker,
+)
 from tests.support.harnesses.laptop import laptop as open_laptop
+from tests.support.harnesses.store_driver import RawDatabase
 from tests.support.harnesses.traffic import under_load
 from tests.support.mocks.git_server import SSH, Server
 from tests.support.plugins.warm import warm
@@ -330,6 +340,84 @@ def test_direct_session_continues_after_an_upgrade_and_a_rollback(release):
         assert "turns=3 " in laptop.exec("-c", "third-prompt").stdout
 
 
+@pytest.mark.parametrize("release", list_versions(since="0.8.0"), indirect=True)
+def test_released_command_applies_a_child_after_each_task(release, site):
+    def apply():
+        env = {"PATH": os.environ["PATH"], "PYTHONPATH": str(release), **site.command_env}
+        command = [sys.executable, "-c", "from oah.cli.main import main; main()", "session", "apply", "ses_2"]
+        subprocess.run(command, cwd=lead.turn.spec.cwd, env=env, check=True)
+
+    lead = start_lead(site, repository=site.repository())
+    finish_task(lead, "echo 1 > first; sed -i s/1/one/ app")
+    apply()
+    lead.shell("echo mine > own; sed -i s/5/five/ app")
+    finish_task(lead, "cp own second; sed -i s/9/nine/ app")
+    apply()
+    assert lead.read("app").split()[::4] == ["one", "five", "nine"]
+    assert [lead.read(name) for name in ("first", "second", "own")] == ["1\n", "mine\n", "mine\n"]
+    lead.end()
+
+
+@contextmanager
+def roll_back(site, release, directory):
+    """Replace the site's worker with a released deployment on a fresh disk, whose agents run lists of commands."""
+    site.worker.close()
+    (directory / "agents.d").mkdir()
+    for name in (AGENT, OTHER):
+        profile = continuing_agent.PROFILE.replace(f'"{continuing_agent.NAME}"', f'"{name}"')
+        (directory / f"agents.d/{name}.toml").write_text(
+            f"{profile}\n[options.permissions.ask]\n[options.delegate_to]\n"
+        )
+    settings = {"OAH_BLOBS_DIR": str(site.root / "blobs"), "OAH_HOMES_MODE": "archived", "OAH_AUTH": "off"}
+    options = {"workers": 1, "lease_seconds": 30, "database_url": site.database_url, "wait": False}
+    with (
+        Fleet(directory, env=settings, starter=Releases(release), **options) as fleet,
+        Client(fleet.url, "none") as old,
+    ):
+        fleet.wait_ready(within=180)
+        yield old
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_lead_applies_a_childs_later_tasks_after_a_rollback(release, site, short_tmp):
+    def run(session, command):
+        old.execute(json.dumps([command]), session=session, timeout=180, check=True)
+
+    def apply():
+        run(site.session, f"{build_tool_command('wait')}; {build_tool_command('apply', name='parser')} > answer")
+        answer = old.download_file(site.session, "answer")
+        assert b"Merged" in answer and b"Conflicts" not in answer
+        assert [each["unapplied"] for each in old.children(site.session)] == [False]
+        return [old.download_file(site.session, name) for name in ("first", "file", "own")]
+
+    lead = start_lead(site)
+    lead.shell("git init -q; echo draft > own")
+    finish_task(lead, "echo 1 | tee first > file")
+    lead("apply", name="parser")
+    lead.shell("echo mine >> own")
+    finish_task(lead, "echo 2 >> file")
+    lead("apply", name="parser")
+    finish_task(lead, "echo 3 >> file")
+    lead.end()
+    assert site.result(lead.run)["code"] is None
+
+    with roll_back(site, release, short_tmp) as old:
+        assert apply() == [b"1\n", b"1\n2\n3\n", b"draft\nmine\n"]
+        run("ses_2", "echo 4 >> file")
+        assert b"+1\n+2\n+3\n+4\n" in old.session_diff("ses_2")
+        assert apply() == [b"1\n", b"1\n2\n3\n4\n", b"draft\nmine\n"]
+
+    RawDatabase(site.database_url).query("DELETE FROM dispatch_epochs WHERE number > 1")  # Back to the site's Redis.
+    start_worker(site)
+    site.submit()
+    lead = Player(site)
+    finish_task(lead, "echo 5 >> file")
+    lead("apply", name="parser")
+    assert lead.read("file") == "1\n2\n3\n4\n5\n"
+    assert b"+mine" in site.client.session_diff("ses_2"), "the release's apply would undo the lead's edit"
+    lead.end()
+
+
 @pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
 def test_lead_its_children_and_templates_work_after_a_rollback(release, site, short_tmp):
     lead = start_lead(site, messages_from="related")
@@ -343,21 +431,8 @@ def test_lead_its_children_and_templates_work_after_a_rollback(release, site, sh
     template = {"agent": AGENT, "delegate_to": [OTHER], "messages_from": "related"}
     site.client.update_workspace("default", defaults=template)
     site.client.create_schedule("nightly", "@yearly", session=template, run={"input": "Lead."})
-    site.worker.close()
 
-    (short_tmp / "agents.d").mkdir()
-    for name in (AGENT, OTHER):
-        profile = continuing_agent.PROFILE.replace(f'"{continuing_agent.NAME}"', f'"{name}"')
-        (short_tmp / f"agents.d/{name}.toml").write_text(
-            f"{profile}\n[options.permissions.ask]\n[options.delegate_to]\n"
-        )
-    settings = {"OAH_BLOBS_DIR": str(site.root / "blobs"), "OAH_HOMES_MODE": "archived", "OAH_AUTH": "off"}
-    options = {"workers": 1, "lease_seconds": 30, "database_url": site.database_url, "wait": False}
-    with (
-        Fleet(short_tmp, env=settings, starter=Releases(release), **options) as fleet,
-        Client(fleet.url, "none") as old,
-    ):
-        fleet.wait_ready(within=180)
+    with roll_back(site, release, short_tmp) as old:
         assert [run["status"] for run in old.runs()] == ["completed"] * 3
         assert b"+work" in old.session_diff("ses_2")
         for session in (site.session, "ses_2"):
@@ -367,6 +442,89 @@ def test_lead_its_children_and_templates_work_after_a_rollback(release, site, sh
         assert [each["name"] for each in old.children(site.session)] == ["parser"]
         assert old.create_session().items() >= template.items()
         assert old.trigger_schedule(old.schedules()[0]["id"])["run_id"]
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_updated_keyed_session_and_its_queued_runs_continue_after_a_rollback(release, site, short_tmp):
+    def submit(value):
+        ticket = KeyedSession("ticket-7", AGENT, update=True, env={"VALUE": value})
+        return site.client.submit(ticket, prompt)
+
+    prompt = json.dumps(["echo $VALUE >> log"])
+    start_worker(site)
+    first = submit("first")
+    Player(site).end(script="echo start > log")
+    site.result(first["id"])
+    site.worker.close()
+    submit("while-idle")
+    pending = submit("while-busy")
+
+    with roll_back(site, release, short_tmp) as old:
+        run = old.execute(prompt, session=KeyedSession("ticket-7"), timeout=180, check=True)
+        assert run["session_id"] == first["session_id"]
+        # The release does not apply the settings that a queued run carries, and must not show them.
+        assert old.download_file(run["session_id"], "log") == b"start\n" + b"while-idle\n" * 3
+        assert "while-busy" not in json.dumps(old.run(pending["id"]))
+
+
+PROVIDER_FAULTS = {
+    "provider_authentication": "API error: 401",
+    "provider_rate_limit": "API error: 429",
+    "provider_error": "API error: 404 model not found",
+}
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_runs_that_breakers_hold_complete_after_a_rollback(release, short_tmp):
+    def queue_backlog(code, message, **fields):
+        (outages / code).write_text(message)
+        for _ in range(10):
+            session = fleet.client.create_session("coder", env={"CODER_API_KEY": f"dummy-{code}"}, **fields)
+            fleet.client.submit(session, json.dumps([["call_provider", str(outages / code)], ["say", "done"]]))
+        eventually(lambda: code in list_held().values(), within=180, every=0.5, description=f"a breaker for {code}")
+
+    def list_held():
+        reasons = {run["id"]: run["wait_reason"] or {} for run in fleet.client.runs(status="queued")}
+        return {run: each["cause"] for run, each in reasons.items() if each.get("code") == "circuit_open"}
+
+    outages = short_tmp / "outages"
+    outages.mkdir()
+    server = Server(short_tmp, {"README": b""})
+    (short_tmp / "ssh").write_text(SSH.replace("\n", f"\n! cat {outages}/repository_* >&2 || exit 255\n", 1))
+    (short_tmp / "ssh").chmod(0o755)
+    (short_tmp / "d/agents.d").mkdir(parents=True)
+    argv = json.dumps([sys.executable, "-I", "-S", acp_agent.__file__])
+    (short_tmp / "d/agents.d/coder.toml").write_text(f'name = "coder"\nkind = "acp"\nargv = {argv}\n')
+    env = {
+        "PATH": f"{short_tmp}:{os.defpath}",
+        "OAH_BREAKER_SECONDS": "1800",
+        "OAH_WORKER__ISOLATION": "off",
+        "OAH_WORKER__REPOSITORIES": "ssh://",
+    }
+    releases = Releases(release)
+    releases.old = False
+    with Fleet(
+        short_tmp / "d", workers=1, slots=3, lease_seconds=30, env=env, starter=releases, ready_within=180
+    ) as fleet:
+        refusal = "ssh: connect to host 127.0.0.1 port 22: Connection refused"
+        queue_backlog("repository_unreachable", refusal, repository={"url": f"ssh://127.0.0.1{server.path}"})
+        for code, message in PROVIDER_FAULTS.items():
+            queue_backlog(code, message)
+        for name in ("controller", "worker-1", "api"):
+            fleet.kill(name, signal.SIGTERM, reap=120)
+
+        releases.old = True
+        fleet.restart("api")
+        fleet.wait_ready(within=180)
+        held = list_held()
+        assert set(held.values()) == {*PROVIDER_FAULTS, "repository_unreachable"}
+        assert set(held.values()) <= {each["cause"] for each in fleet.client.problems()}
+        shutil.rmtree(outages)
+        fleet.restart("controller")
+        fleet.restart("worker-1")
+        assert {fleet.client.wait(run, timeout=300)["status"] for run in held} == {"completed"}
+        database = RawDatabase(fleet.plan.env["OAH_DATABASE_URL"])
+        eventually(lambda: not database.query("SELECT id FROM breakers"), description="the breakers to close")
 
 
 @pytest.mark.parametrize("release", ["0.5.0"], indirect=True)
