@@ -11,7 +11,10 @@ from oah.core.model.ids import WorkspaceId
 
 @dataclass(slots=True)
 class AvoidedWork:
-    """Written only by `Avoider`. `claims` goes into each claim, and `reports` into each heartbeat."""
+    """The lanes and workspaces whose runs this worker leaves to its peers, because it keeps failing them.
+
+    Written only by `Avoider`. `claims` goes into each claim, and `reports` into each heartbeat.
+    """
 
     claims: tuple[tuple[Lane, WorkspaceId], ...] = ()
     reports: tuple[Avoidance, ...] = ()

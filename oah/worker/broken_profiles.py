@@ -20,7 +20,10 @@ class BrokenProfile:
 
 
 class BrokenProfiles:
-    """Written only by `ProgramBreaker`. `entries` is replaced, never modified."""
+    """The agent profiles that can no longer start on this worker.
+
+    Written only by `ProgramBreaker`. `entries` is replaced, never modified.
+    """
 
     def __init__(self) -> None:
         self.entries: Mapping[str, BrokenProfile] = {}

@@ -10,7 +10,9 @@ from oah.core.model.fleet.duty import Duty
 
 
 class ServedPools:
-    """Written by one thread at a time. Each attribute is replaced, never modified.
+    """The pools that a session worker currently serves, which its supervisor can change.
+
+    Written by one thread at a time. Each attribute is replaced, never modified.
 
     Attributes:
         withdrawn: The profiles that cannot be served on any caller's `PATH`, with the reason.

@@ -101,7 +101,10 @@ class GitExchange:
         return self._copy(user, Path(source), target, paths, limit=workplace.MAX_IGNORED_BYTES, own=own)
 
     def begin_work(self) -> None:
-        """See `FileExchange`. The clock for files lags by up to a tick, and must pass this time first."""
+        """See `FileExchange`.
+
+        This waits until the clock for file timestamps, which lags by up to a tick, has passed the recorded time.
+        """
         self._work_began = time.time()
         while self._work_began - 1 < time.clock_gettime(_FILE_CLOCK) < self._work_began + 0.001:
             time.sleep(0.001)

@@ -32,7 +32,7 @@ from oah.ports.proxy import Forward, Hold, Refuse, Ticket
 
 MAX_REQUEST_BYTES = 64 * 1024 * 1024
 _SPOOL_BYTES = 256 * 1024
-"""A longer request waits on disk, because it may have to be sent again."""
+"""The largest request body to keep in memory. A longer one is kept on disk, as it may have to be sent again."""
 _MAX_MESSAGE_LENGTH = 500
 _MODEL_IN_PATH = re.compile(rb"/(?:models?|deployments)/([\w.@-]{1,200})[:/%]")
 _BEDROCK_PATH = re.compile(rb"/model/([\w.:%/-]{1,300})/(?:invoke|converse)")
@@ -100,7 +100,10 @@ class Exchange:
             await asyncio.sleep(wait.total_seconds() + random.uniform(0, _JITTER_SECONDS))
 
     async def _try_repeatable(self, route: Forward) -> timedelta | None:
-        """Work like `_try_forward`, but let the agent see only a whole and final response."""
+        """Send a request with its idempotency key. Return the wait before a repeat, or None once the agent is answered.
+
+        Unlike with `_try_forward`, the agent sees only a whole and final response.
+        """
         request = self._build_request(route)
         request.headers["idempotency-key"] = str(route.idempotency_key)
         request.extensions = _REPEATABLE_TIMEOUTS
@@ -162,7 +165,9 @@ class Exchange:
         await self._record_end(route, response, body)
 
     def _build_filter(self, route: Forward, response: httpx.Response, keys: Iterable[str]) -> KeyFilter:
-        """Mask the keys. With Basic authentication, also lead a registry's links and redirects through the proxy.
+        """Build the filter that masks API keys in a response.
+
+        With Basic authentication, it also rewrites a package registry's links and redirects to lead through the proxy.
 
         A client sends its password only to the address that it was given. Packages themselves must stay unchanged.
         """
@@ -210,7 +215,10 @@ class Exchange:
             yield chunk
 
     async def _hold_key(self, response: httpx.Response, failure: ProviderFailure) -> bool:
-        """Hold the key and model after a rate limit, and return whether waiting can help."""
+        """After a provider's rate limit, delay further requests with this key and model.
+
+        Return whether waiting can help.
+        """
         if response.status_code not in (httpx.codes.OK, httpx.codes.TOO_MANY_REQUESTS):
             return False
         waited = timedelta(seconds=time.monotonic() - self._arrived_at)

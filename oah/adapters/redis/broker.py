@@ -118,7 +118,10 @@ class RedisBroker(RedisReady, RedisEpochs, RedisNotifications, RedisRegistry, Re
         RedisNotifications.close(self)
 
     def _check_slots(self) -> None:
-        """Read a global key together with a shard's, as a waiting worker does. A proxy hides its shards from INFO."""
+        """Raise an error if Redis refuses a command that has both a global key and a shard's key.
+
+        A waiting worker sends such commands. INFO cannot answer this, because a proxy hides its shards.
+        """
         names = [self._connection.keys.name(keys.PROBE, shard=shard) for shard in (0, None)]
         (reply,) = self._connection.execute([["SINTER", *names]])
         if errors.is_cross_slot(reply):

@@ -152,7 +152,10 @@ def _sentinel_lookup(endpoint: UrlEndpoint) -> Callable[[], Address]:
 
 
 def _cluster_lookup(endpoint: UrlEndpoint) -> Callable[[], Address]:
-    """Ask only the URL's nodes, whose names outlive IP addresses. A node that answers is asked again next time."""
+    """Build a function that finds the cluster's primary for OAH's hash slot.
+
+    It asks only the URL's nodes, whose names outlive IP addresses. A node that answers is asked again next time.
+    """
     seeds = deque((host, redis.Redis(host, port, **_client_settings(endpoint))) for host, port in endpoint.seeds)
 
     def lookup() -> Address:

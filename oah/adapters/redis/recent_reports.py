@@ -9,13 +9,16 @@ from collections.abc import Callable, Sequence
 from oah.core.model.fleet.worker import WorkerReport
 
 MIN_WORKERS = 50
-"""A smaller registry is cheap to read, so its readings are never reused."""
+"""The number of workers from which their reports are cached. A smaller registry is cheap to read each time."""
 SECONDS_PER_WORKER = 0.005
 MAX_AGE_SECONDS = 5.0
 
 
 class RecentReports:
-    """Thread-safe cache whose lifetime grows with the fleet, so that reading it takes a constant share of the time."""
+    """Thread-safe cache of the workers' reports in the registry.
+
+    Its lifetime grows with the fleet, so that reading the registry takes a constant share of the time.
+    """
 
     def __init__(self, read: Callable[[], list[WorkerReport]], monotonic: Callable[[], float] = time.monotonic) -> None:
         self._read = read

@@ -26,7 +26,10 @@ POLL_INTERVAL = timedelta(seconds=1)
 WAKEUP_SESSION_ID = SessionId("-")
 EVENTS_PER_QUERY = 1_000
 SESSIONS_PER_QUERY = 2_000
-"""Each session uses two bind parameters, so this is well below the limit of either database."""
+"""The most sessions whose events one query reads.
+
+Each session uses two bind parameters, so this is well below the limit of either database.
+"""
 
 Deliver = Callable[[Sequence[Event]], None]
 

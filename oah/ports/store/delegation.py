@@ -27,14 +27,15 @@ class DelegationStore(Protocol):
     """Keeps each lead's children by name."""
 
     def add_child(self, lead: str, name: str, session: Session, parent: ParentAttempt | None) -> SessionId:
-        """Create a child unless the lead has one with this name, and return that one's ID.
+        """Create a child unless the lead has one with this name, and return the ID of the child with the name.
 
-        A key's closed child gives up its name. Raises Conflict like `ChildRunStore.open_child_session`.
+        If the lead is an API key's client, a closed child gives up its name. Raises Conflict like
+        `ChildRunStore.open_child_session`.
         """
         ...
 
     def list_children(self, workspace_id: WorkspaceId, lead: str, *, name: str | None = None) -> list[Child]:
-        """List a lead's children by name. A key's closed children are left out."""
+        """List a lead's children by name. If the lead is an API key's client, its closed children are left out."""
         ...
 
     def list_names(self, workspace_id: WorkspaceId, lead: str) -> list[str]:
@@ -55,7 +56,7 @@ class DelegationStore(Protocol):
     def take_result(
         self, workspace_id: WorkspaceId, lead: str, *, name: str | None = None, suffix: str = ""
     ) -> str | None:
-        """Describe the oldest result that a key has not got yet, and mark it as reported.
+        """Describe the oldest result of a child that an API key's client has not received, and mark it as reported.
 
         It comes from the named child, or else from any child of the `Conversation` with this `suffix`.
         """
@@ -78,7 +79,7 @@ class DelegationStore(Protocol):
         ...
 
     def set_closes_with_lead(self, child: SessionId, *, closes: bool) -> None:
-        """Include a child in that list, or leave it out."""
+        """Set whether `list_children_to_close` includes a child once its lead has closed."""
         ...
 
     def ask_worker(self, fence: RunFence, call: str, request: Mapping[str, Any]) -> Mapping[str, Any] | Pending:
@@ -86,7 +87,7 @@ class DelegationStore(Protocol):
         ...
 
     def answer_request(self, command_id: int, answer: Mapping[str, Any]) -> None:
-        """Store the answer to that command."""
+        """Store the worker's answer to a `FILES` command from `ask_worker`."""
         ...
 
 

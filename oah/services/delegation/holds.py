@@ -16,7 +16,7 @@ from oah.ports.store.protocol import RunFence, Store
 from oah.services.monitoring.wait_reasons import get_wait_reasons, read_dispatch_state
 
 _CHECK_SECONDS = 5
-"""A check reads all workers' states, so it is rarer than the polls of a wait."""
+"""The interval between checks for held children. A check reads all workers' states, so it is rarer than a poll."""
 
 
 def explain_queued(store: Store, broker: Broker, runs: Sequence[Run]) -> dict[RunId, WaitReason]:

@@ -22,7 +22,10 @@ from oah.services.runs.diffs import read_session_diff
 
 
 class KeyTools(Tools):
-    """A child is an ordinary session with the workspace's defaults, except that it does not publish."""
+    """The delegation tools for a client that calls with an API key from outside any session.
+
+    Each child that it starts is an ordinary session with the workspace's defaults, except that it does not publish.
+    """
 
     def __init__(
         self, services: ToolServices, call: str, workspace_id: WorkspaceId, actor: str, conversation: Conversation
@@ -36,7 +39,10 @@ class KeyTools(Tools):
         return OFFER_TO_KEY
 
     def run(self, tool: str, arguments: Mapping[str, str]) -> str | Pending:
-        """See `Tools`. Except in `delegate`, a name also finds another conversation's child if it is unambiguous."""
+        """Resolve the child names in the arguments, and run the tool. See `Tools`.
+
+        Except in `delegate`, a name also finds another conversation's child if it is unambiguous.
+        """
         given = {key: value for key, value in arguments.items() if key != CONVERSATION}
         for key in given.keys() & {"name", "to"}:
             if tool != "delegate" and given[key] != EVERYONE:

@@ -37,7 +37,10 @@ from oah.services.runs.children import ParentScope
 
 
 class SessionTools(Tools):
-    """Raises Forbidden `delegation_off` for a session that is neither a lead nor a child."""
+    """The delegation tools for an agent that runs in a lead's session or in a child's session.
+
+    The constructor raises Forbidden `delegation_off` for a session that is neither a lead nor a child.
+    """
 
     def __init__(self, services: ToolServices, call: str, scope: ParentScope) -> None:
         fence = scope.fence
@@ -105,7 +108,7 @@ class SessionTools(Tools):
         return files
 
     def _list(self) -> str | Pending:
-        """Let the worker first check whether the lead's files still have the applied changes."""
+        """List the children, after the worker has checked whether the lead's files still have their applied changes."""
         if self._is_lead and any(each.applied or each.has_unapplied_change for each in self._list_children()):
             answer = self._ask_worker({"inspect": True})
             if isinstance(answer, Pending):

@@ -157,7 +157,7 @@ class Tools(ABC):
         return texts.select_page("" if run is None else self._read_reply(run.id), page)
 
     def _describe_again(self, name: str, run: Run) -> str:
-        """A child's `run` lacks the reply and the report, so it is read again."""
+        """Describe a child's result again. The run is reloaded, because `run` lacks the reply and the report."""
         return texts.describe_result(name, self._store.runs.get_run(run.id, self._workspace_id))
 
     def _read_reply(self, run_id: RunId) -> str:
@@ -222,7 +222,10 @@ class Tools(ABC):
         """Make an existing child ready for more work."""
 
     def _prepare_waking(self, names: Sequence[str]) -> Pending | None:
-        """Give the files to those recipients of a message that have finished. A key has no files."""
+        """Give the lead's current files to the finished children in `names`, which a message is about to wake.
+
+        By default this does nothing, because a client that calls with an API key has no files.
+        """
         return None
 
     @abstractmethod
@@ -234,7 +237,10 @@ class Tools(ABC):
 
     @abstractmethod
     def _wait(self, child: Child | None) -> str | Pending:
-        """Return the next news. If the caller has named a child that has finished, return its result again."""
+        """Handle the `wait` tool: return the next message or result for the caller, or `Pending`.
+
+        If the caller has named a child that has finished, return its result again.
+        """
 
     @abstractmethod
     def _apply(self, child: Child) -> str | Pending: ...

@@ -44,7 +44,10 @@ class RoomMeter:
         return self._find_limits(self._read_view())
 
     def find_crowding(self) -> Crowding | None:
-        """Return the workspaces that are charged for waiting runs, if there are any, and the others' limits."""
+        """Return the workspaces whose waiting runs reduce their room on this worker, or None if there are none.
+
+        The result also has the limits that apply to all other workspaces.
+        """
         if not (charges := self._waiting.compute_charges()):
             return None
         counts = self._waiting.count_by_workspace()

@@ -24,7 +24,7 @@ from oah.worker.state.assignments import Assignment
 
 log = logging.getLogger(__name__)
 _QUIET_PHASES = ("turn", "check", "describe")
-"""In these phases, an attempt only waits for its programs. A build pauses during all others."""
+"""The phases in which an attempt only waits for its programs. Building a spare directory pauses during all others."""
 _PAUSE_SECONDS = 0.05
 _POD_RETRY_SECONDS = 600
 
@@ -72,7 +72,10 @@ class SpareKeeper:
                 self._context.telemetry.count("oah_spare_builds_total", outcome="failed")
 
     def admit(self, session: Session) -> None:
-        """Delete a pod's spare unless its session may claim it. Raises AgentError `home_unavailable`."""
+        """On a single-use worker, delete the spare directory unless this session may use it.
+
+        Raises AgentError `home_unavailable`.
+        """
         if not self._is_single_use:
             return
         repository = session.repository
@@ -80,7 +83,10 @@ class SpareKeeper:
         self._clear_pod([_build_key(session, repository)] if repository is not None and is_new else [])
 
     def require_gone(self) -> None:
-        """Delete whatever a pod has left of its spare. Raises AgentError `home_unavailable`."""
+        """On a single-use worker, delete whatever is left of the spare directory.
+
+        Raises AgentError `home_unavailable`.
+        """
         if self._is_single_use:
             self._clear_pod([])
 
@@ -88,9 +94,10 @@ class SpareKeeper:
     def claim(
         self, session: Session, repository: GitRepository, place: PreparedHome, *, is_vacant: bool, shares: bool
     ) -> Iterator[Claim | None]:
-        """Hold a new session's spare for the block. A pod then deletes the rest, or raises `home_unavailable`.
+        """Reserve the repository's spare directory for a new session until the block ends.
 
-        There is no claim on a shared volume, to which no spare can be renamed.
+        A single-use worker then deletes the files that were not taken, or raises `home_unavailable`. Yields None if the
+        session's directory is not empty, or is on a shared volume, to which no spare can be renamed.
         """
         if not is_vacant or place.state.mode is HomeMode.SHARED:
             self.require_gone()
@@ -109,7 +116,10 @@ class SpareKeeper:
             self._wake()
 
     def _clear_pod(self, kept: Sequence[SpareKey]) -> None:
-        """Wait for a build to notice the pod's session, and delete the files. The pod may have no sandbox."""
+        """Delete a single-use worker's spare directories except `kept`, once any build in progress has stopped.
+
+        The worker may have no sandbox that would hide them from its session.
+        """
         with self._pass_lock:
             if not self._spares.keep_only(kept):
                 message = "cannot delete the directory that this worker had prepared for another session"
@@ -136,7 +146,10 @@ class SpareKeeper:
         return recent
 
     def _give_up(self, key: SpareKey, *, since: float) -> None:
-        """Wait for the repository's next session before another try. A pod has none, so it waits for some time."""
+        """Stop trying to build a repository's spare directory until its next session starts.
+
+        A single-use worker has no next session, so it tries again after a delay.
+        """
         self._retry_at = self._context.clock.monotonic() + _POD_RETRY_SECONDS
         with self._lock:
             if self._used_at.get(key, since) < since:

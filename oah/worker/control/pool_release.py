@@ -16,7 +16,10 @@ from oah.worker.state.warm_agents import WarmAgents
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolRelease:
-    """Does for some pools what a shutdown does for all. It is repeated, because a claim may have been in flight."""
+    """Gives up the sessions of the pools that a session worker no longer serves, as a shutdown does for all pools.
+
+    It is called repeatedly, because a claim may have been in flight when the pools changed.
+    """
 
     pools: ServedPools
     leases: LeaseTable
@@ -26,7 +29,7 @@ class PoolRelease:
     deadline_action: Callable[[], AtDeadline | None]
 
     def __call__(self) -> None:
-        """Return those sessions' runs to their queues, and close their warm agents."""
+        """Requeue the runs of the pools that are no longer served, and close their warm agents."""
         for assignment in (*self.slots.working, *self.waiting.all()):
             if assignment.started.session.lane.pool not in self.pools.names:
                 assignment.stop(Drain(self.deadline_action()))

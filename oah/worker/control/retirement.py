@@ -121,7 +121,10 @@ class Retirement:
         return bool(len(self._table) or self._slots.working)
 
     def _has_unfinished_children(self) -> bool:
-        """Query SQL, because a parent can also wait by polling its children, which the worker does not see."""
+        """Return whether an active run on this worker has an unfinished child run.
+
+        This queries SQL, because a parent can also wait by polling its children, which the worker does not see.
+        """
         filters = (
             RunFilter(parent_run_id=each.fence.run_id, status=_UNFINISHED, limit=1) for each in self._slots.working
         )
@@ -162,7 +165,10 @@ class Retirement:
         return self._closing
 
     def _read_disk(self, session_id: SessionId, attempt: RunFence | None) -> tuple[Session, pod_life.Disk]:
-        """Read the attempt's outcome first, so that the session has the snapshot that was recorded with it."""
+        """Return the session, and how this worker's copy of its files compares with its record in SQL.
+
+        The attempt's outcome is read first, so that the session has the snapshot that was recorded with it.
+        """
         context = self._context
         if attempt not in self._recorded and self._has_ended_in_order(attempt):
             self._recorded.add(attempt)
@@ -196,7 +202,10 @@ class Retirement:
             self._closing = replace(self._closing, has_tried_last=True)
 
     def _mark_unsaved(self, session_id: SessionId) -> None:
-        """Record that the disk is ahead. SQL refuses that while the session has an owner, so a later poll retries."""
+        """Record in SQL that this worker's disk has changes that the session's snapshot lacks.
+
+        SQL refuses that while the session has an owner, so a later poll retries.
+        """
         attempt = self._sole.attempt
         try:
             session, disk = self._read_disk(session_id, attempt)

@@ -33,7 +33,10 @@ log = logging.getLogger(__name__)
 PUBLISH_INTERVAL_SECONDS = 0.1
 """Minimum time between offers that are published without a claim, and between retries of runs left to peers."""
 UNCONTESTED_SECONDS = 0.25
-"""How long claims skip the exchange after one has shown no peers, or a backlog that fills every worker."""
+"""How long claims skip exchanging offers with other workers, once there is nothing to balance.
+
+That is the case after an exchange has shown no peers, or a backlog that fills every worker.
+"""
 PATIENCE_SECONDS = 2.0
 """How long a peer has to react to a notification. After twice this time, the worker claims regardless of balance."""
 MAKE_ROOM_AFTER_SECONDS = 120.0

@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 PROMOTION_STALE_AFTER = timedelta(seconds=2)
 """The listener promotes due runs itself if no process has done so for this long."""
 DUE_PROMOTION_STALE_AFTER = timedelta(milliseconds=250)
-"""The same limit while a run is due, so that it starts on time without a leader."""
+"""Replaces `PROMOTION_STALE_AFTER` while a run is due, so that the run starts on time without a leader."""
 HANDOVER_SECONDS = 0.02
 """Longest wait for slot threads to pick up the previous batch before the next claim.
 
@@ -166,7 +166,10 @@ class Claimer:
         return not (self.stopped or self.cordoned or self.draining or self.under_pressure)
 
     def new_run_capacity(self) -> int:
-        """Return how many new runs may start, given idle slots and unsettled outcomes, before any charge."""
+        """Return how many new runs may start, given idle slots and unsettled outcomes.
+
+        A workspace with too many waiting runs may get fewer.
+        """
         if not self.accepting:
             return 0
         idle = self._slots.idle

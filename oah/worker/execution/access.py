@@ -204,7 +204,11 @@ class SessionAccess:
 
 
 def _add_user(access: Access, user: UserEnvironment | None, *, has_bound_key: bool) -> Access:
-    """Let the command's own session and a lead's child run as their user. Sessions that a request creates do not."""
+    """Add the user's home and environment variables to `access`, if the session may have them.
+
+    The session of `oah exec` and a lead's child may. Other sessions that a request creates may not. With a bound key or
+    a host list, the user must have asked for it explicitly.
+    """
     if user is None or access.caller is None or access.caller.session_id != access.session.id:
         return access
     if (has_bound_key or access.networks is not None) and not user.is_explicit:

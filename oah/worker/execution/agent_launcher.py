@@ -82,7 +82,10 @@ class _Given:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentLauncher:
-    """The means to start a worker's programs. `numbers` begins at a random value, so IDs differ between workers."""
+    """The dependencies with which a worker starts agents and repository commands.
+
+    `numbers` begins at a random value, so agent IDs differ between workers.
+    """
 
     agents: AgentFactory
     warm_agents: WarmAgents

@@ -156,7 +156,11 @@ class AttemptDelegation:
         return f"{text}\n\n{self._briefing}" if self._briefing and turn is self._first_turn else text
 
     def _reconcile_applied(self, store: DelegationStore, *, inspects: bool) -> None:
-        """Record in SQL which changes the files have. Only an inspection makes a reverted change count again."""
+        """Record in SQL which of its children's changes the lead's files contain.
+
+        Without `inspects`, only the changes that are recorded as applied are checked, so a reverted one cannot count as
+        applied again.
+        """
         children = store.list_children(self._session.workspace_id, self._session.id)
         known = [each for each in children if inspects or each.applied]
         applied = self._exchange.find_applied(known, inspects=inspects)
@@ -250,7 +254,10 @@ class AttemptDelegation:
         return mask_question(replace(question, edits=edits), self._control.access.mask)
 
     def list_follow_ups(self, save_files: Callable[[], None]) -> Iterator[FollowUp]:
-        """Yield a turn for each arrival of news, until none can follow. Raises StepFailed or LeaseError."""
+        """Yield a follow-up turn whenever messages or results of other agents arrive, until no more can come.
+
+        Raises StepFailed or LeaseError.
+        """
         previous: WaitEnd | None = None
         while not isinstance(end := self._await_news(save_files), NothingToAwait):
             if isinstance(end, Deadlock) and end == previous:
@@ -310,7 +317,10 @@ class AttemptDelegation:
             self._warn(f"cannot check whether the children's changes were applied: {error}")
 
     def _was_warned_of(self, child: Child) -> bool:
-        """Return whether the child last worked for an earlier run that has completed, and so has the warning."""
+        """Return whether an earlier run has already warned about this child's unapplied work.
+
+        That is the case if the run for which the child last worked has completed.
+        """
         parent = None if child.run is None else child.run.parent_run_id
         return parent is not None and self._services.runs.get_run(parent, None).status is RunStatus.COMPLETED
 

@@ -119,7 +119,10 @@ class AttemptProject:
         return found
 
     def _deliver(self, variables: dict[str, str], repository: GitRepository) -> dict[str, str]:
-        """Return the variables of the agent's process. A coding agent's own process gets none of the repository's."""
+        """Return the environment variables that pass the repository's `variables` to the agent.
+
+        A coding agent gets them only in the shells that it starts, not in its own process.
+        """
         profile, session_env = self._profile, self._tools.access.env
         if profile.has_model:
             return self._shell.offer_to_shells(variables, script_variables=profile.shell_script_variables)
@@ -133,7 +136,10 @@ class AttemptProject:
         return variables
 
     def _try(self, update: Callable[[], T]) -> T:
-        """Retry until one repository has failed. Waiting for each would multiply the delay of a forge's outage."""
+        """Call `update` with retries, or only once if copying another repository has already failed.
+
+        Retrying for every repository would multiply the delay of a forge's outage.
+        """
         return update() if self._has_failed else retry(self._tools, update)
 
     @contextlib.contextmanager

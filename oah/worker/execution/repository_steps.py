@@ -370,7 +370,7 @@ class AttemptRepository:
         return None if prompt is None else Describe(prompt, self._find_time_to_describe())
 
     def accept_texts(self, described: TurnResult) -> None:
-        """Take the texts from that turn's reply, and undo any change that it made."""
+        """Take the commit and pull request texts from the describing turn's reply, and undo that turn's edits."""
         self._clone.end_turn()
         with self._keeping_reply():
             self.workflow.descriptions.accept(described.output if described.status is TurnStatus.COMPLETED else None)

@@ -38,7 +38,7 @@ class ToolAccess:
         self._fences: dict[str, RunFence] = {}
 
     def has_tools(self, session: Session) -> bool:
-        """Return whether the session's agent gets the tools. A child can do without them."""
+        """Return whether the session's agent gets the delegation tools. A child can also work without them."""
         return find_lead(session) is not None and self._context.profile(session.lane.profile).takes_tools
 
     def grant(self, fence: RunFence, proxy_url: str) -> tuple[McpServer, str]:

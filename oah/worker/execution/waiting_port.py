@@ -11,7 +11,10 @@ Outlast = Callable[[Callable[[], Any]], Any]
 
 
 def make_waiting(port: _Port, outlast: Outlast) -> _Port:
-    """Return a port whose methods run through `outlast`, as do those of the repositories that it holds."""
+    """Wrap a port, such as the store, so that each method call goes through `outlast`, which retries during an outage.
+
+    The repositories that the port holds are wrapped too.
+    """
     return cast(_Port, _WaitingPort(port, outlast))
 
 

@@ -90,7 +90,7 @@ class ProviderRequests:
         self._open: dict[Request, tuple[str, Usage]] = {}
         self._closed: dict[str, Usage] = {}
         self._saved: dict[str, Usage] = {}
-        """Like `_closed`, this has the usage by model."""
+        """The usage that has already been stored, by model."""
         self._counted = UNKNOWN_USAGE
         self._unpriced: str | None = None
         self._has_uncounted = False

@@ -34,7 +34,10 @@ _MAY_REPLACE_STOP = literal_column(f"(cancel_requested_at IS NULL OR {IS_ATTEMPT
 LOCK_SESSIONS = Statement(
     _SESSIONS.where(is_among(sessions.c.id, "sessions")).order_by(sessions.c.id).with_for_update(key_share=True)
 )
-"""Returns the latest row versions, even after a lock wait. SQLite's transaction already holds the write lock."""
+"""Locks sessions in ID order, and returns their latest rows even after a wait for the lock.
+
+SQLite's transaction already holds the write lock.
+"""
 UPDATE_SESSION = Statement(update(sessions).filter_by(id=bindparam("session")))
 UPDATE_RUN = Statement(update(runs).filter_by(id=bindparam("run")))
 UPDATE_ATTEMPT = Statement(update(run_attempts).filter_by(run_id=bindparam("run"), attempt=bindparam("number")))

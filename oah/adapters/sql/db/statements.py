@@ -215,7 +215,10 @@ class SettleRow(NamedTuple):
     agent_reason: str | None = None
     home_mode: str | None = None
     session_ref: str | None = None
-    """None leaves the session's value unchanged. The same applies to `home`, which is JSON."""
+    """The ID of the agent's conversation.
+
+    None leaves the session's value unchanged. The same applies to `home`, which is JSON.
+    """
     home: str | None = None
     report: str | None = None
     """JSON that replaces the run's report."""

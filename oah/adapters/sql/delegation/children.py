@@ -45,7 +45,10 @@ class DelegationRepository(Repository):
     """Implementation of `DelegationStore`."""
 
     def add_child(self, lead: str, name: str, session: Session, parent: ParentAttempt | None) -> SessionId:
-        """See `DelegationStore`. The unique name decides between concurrent calls."""
+        """See `DelegationStore`.
+
+        If concurrent calls use one name, its unique constraint lets only one create a child.
+        """
         named = is_child_of(session.workspace_id, lead) & (delegations.c.name == name)
         with self._transaction([] if parent is None else [parent.session_id]) as transaction:
             connection = transaction.connection
@@ -130,7 +133,7 @@ class DelegationRepository(Repository):
             return connection.execute(reported).first() is not None
 
     def offer_files(self, child: Child, files: SharedFiles) -> None:
-        """See `DelegationStore`. An active run has read the option already."""
+        """See `DelegationStore`. A run that is already active has read its options, so it does not get these files."""
         with self._transaction([child.session.id]) as transaction:
             session = find_session(transaction.connection, child.session.id)
             if session is not None and (delegated := read_delegated(session)) and get_latest_files(delegated) != files:

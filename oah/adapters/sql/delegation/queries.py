@@ -25,7 +25,11 @@ IS_UNDELIVERED = and_(
     NOT_EXPIRED,
     or_(_mail.attempts == 0, ~CLAIMED_BY_ACTIVE_ATTEMPT),
 )
-"""Includes a message whose steering has no result yet. Steering counts no attempt."""
+"""Matches the queued messages that an agent has not received.
+
+This includes a message that is being steered into a turn and has no result yet, because steering does not increment
+`attempts`.
+"""
 MAY_BE_UNREAD = or_(
     IS_UNDELIVERED,
     and_(
@@ -35,7 +39,10 @@ MAY_BE_UNREAD = or_(
         CLAIMED_BY_ACTIVE_ATTEMPT,
     ),
 )
-"""A program shows steered text only after its current tool call. If that call is `wait`, the text must end it."""
+"""Matches the undelivered messages, and those that were steered into the active turn.
+
+A program shows steered text only after its current tool call. If that call is `wait`, the text must end it.
+"""
 
 
 def is_child_of(workspace_id: str, lead: str) -> ColumnElement[bool]:

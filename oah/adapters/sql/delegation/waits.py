@@ -57,7 +57,7 @@ _CALL = "call"
 """In the step of a wait with a limit, this identifies the call that began it."""
 _MAILBOX_CAPACITY = 256
 _BATCH_BYTES = 20_000
-"""No further message joins a result of this size, because programs cut long results."""
+"""The size at which a result of `wait` takes no further message, because agent programs cut long tool results."""
 
 
 class MessageWaitRepository(Repository):

@@ -67,5 +67,8 @@ def _list_missing(guard: BoundedConnection, schema: str) -> list[str]:
 
 
 def _query(guard: BoundedConnection, statement: SQL | Composed) -> list[Any]:
-    """Run a statement without parameters. One with parameters would keep its snapshot, for which a build waits."""
+    """Run a statement that has no parameters, and return its rows.
+
+    A statement with parameters would keep its snapshot open, and an index build would wait for that snapshot.
+    """
     return guard.execute(statement).fetchall()

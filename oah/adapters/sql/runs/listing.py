@@ -122,5 +122,8 @@ class PageCandidates:
 
 @lru_cache(maxsize=256)
 def _match_first_page(candidates: PageCandidates, statuses: frozenset[RunStatus]) -> ColumnElement[bool]:
-    """Reuse the condition of an unfiltered first page. Consoles poll it, and building costs more than running it."""
+    """Build and cache the SQL condition for the first page of an unfiltered list of runs.
+
+    Consoles poll that page, and building the query costs more than running it.
+    """
     return candidates._match_runs(statuses, ())

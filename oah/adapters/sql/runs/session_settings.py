@@ -21,7 +21,10 @@ from oah.ports.store.types import RunFence
 def change_settings(
     transaction: Transaction, session_id: SessionId, columns: Mapping[str, Any], *, is_busy: bool, by: str
 ) -> None:
-    """Merge `options` and replace `env`. Raises `Conflict` (`session_busy`) if that would change a busy session."""
+    """Change a locked session's settings, and audit the change.
+
+    `options` is merged, and `env` is replaced. Raises `Conflict` (`session_busy`) if that would change a busy session.
+    """
     before = session_from_row(transaction.sessions[session_id])
     after = apply_columns(before, columns)
     old, new = ({**each.options, "env": each.env} for each in (before, after))

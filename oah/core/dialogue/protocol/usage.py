@@ -50,7 +50,10 @@ class UsageMeter:
         return replace(tokens, cost_usd=self._take_cost() or None).sanitized()
 
     def _take_compaction(self, response: Json) -> Usage:
-        """After a compaction, return all uncharged tokens. It is counted only in the totals per model."""
+        """After the conversation was compacted, return all tokens that no turn has been charged for yet.
+
+        The program reports a compaction's tokens only in its totals per model.
+        """
         for row in get_list(response, "_meta", "quota", "model_usage"):
             counts = get_object(row, "token_count")
             self._all_models += parse_tokens({**counts, "cachedReadTokens": counts.get("cachedInputTokens")})

@@ -93,7 +93,10 @@ def _check_delegates(child: Session, parent: Parent) -> Session:
 
 
 def _refuse_eager_wake(child: Session, _: Parent) -> Session:
-    """No run of the parent would cover a wake that an unrelated agent causes."""
+    """Raise Forbidden unless the child's wake mode is lazy.
+
+    Otherwise a message from an unrelated agent could start a run that belongs to no run of the parent.
+    """
     if child.wake is not WakeMode.LAZY:
         raise Forbidden(
             "a session opened by an agent must use wake mode lazy",
@@ -104,7 +107,11 @@ def _refuse_eager_wake(child: Session, _: Parent) -> Session:
 
 
 def _record_ancestors(child: Session, parent: Parent) -> Session:
-    """Only a worker can resolve a path, so its sandbox compares the child's `cwd` with its ancestors' directories."""
+    """Return the child with its ancestors' directories in its options if it has a `cwd`, or else without them.
+
+    Only a worker can resolve a path, so the worker's sandbox compares the child's `cwd` with its ancestors'
+    directories.
+    """
     if child.cwd is not None:
         return _with_options(child, {ANCESTORS: list_ancestors_of_child(parent.session)})
     options = {name: value for name, value in child.options.items() if name != ANCESTORS}
@@ -131,7 +138,10 @@ def _check_repository(child: Session, parent: Parent) -> Session:
 
 
 def _names_own_setup_hosts(child: Session) -> bool:
-    """Return False if the list comes from a stored repository, which an administrator has defined."""
+    """Return whether the child's request chooses the hosts that its repository's setup may reach.
+
+    The result is False if the list comes from a stored repository, which an administrator has defined.
+    """
     option = cast(Mapping[str, Sequence[str]], child.options["repository"])
     return "name" not in option or "setup_hosts" in option.get("overrides", ())
 

@@ -36,7 +36,11 @@ class Conversation:
         return name if TAG_MARK in name else name + self.suffix
 
     def resolve(self, name: str, stored_names: Collection[str]) -> str:
-        """Return the stored name of the own child, or else of the only child that has this name."""
+        """Return the stored name of the child that `name` refers to.
+
+        This conversation's child takes precedence. Another conversation's child is found only if no other has that
+        name.
+        """
         own = self.qualify(name)
         namesakes = [each for each in stored_names if strip_tag(each) == name]
         return namesakes[0] if len(namesakes) == 1 and own not in stored_names else own

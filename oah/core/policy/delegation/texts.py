@@ -22,7 +22,11 @@ _STATES = {ChildState.ASKING: "waiting for a person's answer", ChildState.WAITIN
 
 
 def is_worth_reporting(run: Run, reader: str | None) -> bool:
-    """Return whether a child's ended run is news for the run `reader`. A stop with an earlier prompt is not."""
+    """Return whether a child's ended run should be reported to the lead's run `reader`.
+
+    A completed wake that produced nothing is not reported. Neither is a task that was stopped with an earlier run of
+    the lead.
+    """
     has_work = run.result or run.attempt > 1 or (run.report.diff and run.report.diff.files)
     is_empty_wake = run.kind is RunKind.WAKE and run.status is RunStatus.COMPLETED and not has_work
     return not (is_empty_wake or (run.stop_reason is StopReason.PARENT and run.parent_run_id != reader))
@@ -62,14 +66,20 @@ def select_page(reply: str, page: str) -> str:
 
 
 def describe_no_work(finished: Sequence[str]) -> str:
-    """Tell a key that it has nothing to wait for. An interrupted call or another window may have taken a result."""
+    """Write the reply to `wait` for an API key's client that has nothing to wait for.
+
+    It names the `finished` children, because an interrupted call or another window may have taken their results.
+    """
     if not finished:
         return NO_WORK
     return f"{NO_WORK} To read a result again, use wait with one of these names: {_list_paths(finished)}"
 
 
 def describe_patch(child: Child, patch: bytes) -> str:
-    """Tell a key how to apply a change. A model would have to retype a patch, and programs cut long tool results."""
+    """Write the reply that tells an API key's client how to apply a child's change.
+
+    It recommends a command, because a model would have to retype a patch, and programs cut long tool results.
+    """
     if not patch:
         return f"{child.name} has changed no files."
     advice = f"Nothing is applied yet. In your checkout, run: oah session apply {child.session.id}"
@@ -112,7 +122,11 @@ def describe_hold(name: str, reason: WaitReason) -> str:
 
 
 def describe_child(child: Child, *, sees_files: bool, reason: WaitReason | None = None) -> str:
-    """Describe a child in one line. Only if OAH `sees_files` of the lead does it know what is applied."""
+    """Describe a child in one line.
+
+    The line says whether the child's change is applied only with `sees_files`, which means that OAH can read the lead's
+    files.
+    """
     state = _STATES.get(child.state, child.state.value)
     if child.run is not None and (child.state is ChildState.IDLE or child.run.status is RunStatus.QUEUED):
         state = child.run.status.value + (f" ({reason.message})" if reason else "")

@@ -13,7 +13,7 @@ from oah.errors import InvalidRequest
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
 _NUMBERS = ("page", "seconds")
-"""Models often send these as numbers, despite the schema."""
+"""The text arguments that models often send as numbers, despite the schema."""
 
 
 @dataclass(frozen=True, slots=True)

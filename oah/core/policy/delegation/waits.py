@@ -14,7 +14,7 @@ from oah.errors import InvalidRequest
 
 _MAX_WAIT_SECONDS = 86_400
 _WORKER_GRACE = timedelta(minutes=1)
-"""A worker that restarts is back within this time."""
+"""How long a child may lack a worker before its lead is told. A worker that restarts is back within this time."""
 
 
 @dataclass(frozen=True, slots=True)

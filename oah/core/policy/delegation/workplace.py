@@ -17,7 +17,7 @@ from oah.core.policy.sessions.path_rules import Original
 from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
 
 _NOT_COPIED = ("__pycache__", "*.pyc", ".*_cache", ".hypothesis", ".DS_Store", "worktrees", ".worktrees")
-"""Caches, and the places of other checkouts."""
+"""The ignored names that a child does not copy from its lead: caches, and directories of other checkouts."""
 DISPOSABLE_NAMES = (*sorted(REBUILDABLE_NAMES), *_NOT_COPIED, "venv", "target", "*.egg-info", ".coverage")
 """Ignored files that a child's tools write, and that its lead does not miss."""
 MAX_IGNORED_BYTES = 4 * 1024**3
@@ -44,7 +44,10 @@ def select_ignored(paths: Sequence[str], private: Sequence[str]) -> tuple[list[s
 
 
 def offer_files(delegated: Delegated, files: SharedFiles, base: str | None) -> Delegated:
-    """Return a child's option with newer files. `base` is the tree from which its stored change starts."""
+    """Return a child's `delegated` option, updated with the lead's newer `files`.
+
+    `base` is the git tree from which the child's stored change starts. It stays in the list of earlier trees.
+    """
     previous = get_latest_files(delegated)
     replaced = SharedTree(tree=previous["tree"], blob=previous["blob"]) if previous else SharedTree(tree="", blob="")
     first, *later = [*delegated.get("earlier", []), replaced]
