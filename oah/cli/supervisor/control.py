@@ -172,7 +172,10 @@ class SupervisorLink:
         return link
 
     def serve(self, handover: Handover) -> None:
-        """Give the session its caller's keys, and a ready worker until `close`. Raises Unavailable."""
+        """Send this command's provider credentials to the supervisor, for the session that `handover` names.
+
+        The supervisor keeps a worker ready for that session until `close`. Raises Unavailable.
+        """
         self._request(serve=handover.encode())
 
     def stay(self) -> None:

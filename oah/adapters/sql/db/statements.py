@@ -280,7 +280,10 @@ def build_queue_state(
 
 
 class Statements(Protocol):
-    """Hot-path statements within an open transaction. Session IDs must be sorted and unique."""
+    """The frequent SQL statements that submit, start, update and settle runs, within an open transaction.
+
+    Session IDs must be sorted and unique.
+    """
 
     def execute(self, statement: Statement, /, **values: Any) -> Rows:
         """Execute a constant statement, at the latest when the next result is needed or the transaction commits."""
