@@ -31,7 +31,7 @@ from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import shared_files_key
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.core.policy.delegation import workplace
-from oah.core.policy.delegation.merges import Fate, find_fates, is_withheld, name_marker
+from oah.core.policy.delegation.merges import Fate, find_fates, is_withheld, list_undone, name_marker
 from oah.errors import OahError
 from oah.files.confined import ConfinedFile, Tree
 from oah.ports.blobs import MAX_BYTES
@@ -51,14 +51,15 @@ class _Applied:
         start: The lead's tree from which the child's current change starts.
         record: The record of the last merge from that tree, if any.
         kept: The applied files that the lead has not taken back.
-        reworked: Those of them in which it has undone some lines.
+        reworked: The files in which it has undone some lines of this change or of an earlier task.
+        reverted: The applied files that it has taken back.
     """
 
     start: str
     record: dict[str, Any] = field(default_factory=dict)
     kept: list[FilePatch] = field(default_factory=list)
     reworked: list[str] = field(default_factory=list)
-    is_whole: bool = False
+    reverted: list[str] = field(default_factory=list)
 
 
 class GitExchange:
@@ -139,12 +140,17 @@ class GitExchange:
         if find_top(self._session, self._place) is None:
             return None
         top, directory = self.locate()
+        self._adopt_user_merges(children)
         with self._open() as staging:
-            files = SharedFiles(tree=staging.stage(), blob="", directory=directory, merge_bases={}, reworked={})
+            files = SharedFiles(
+                tree=staging.stage(), blob="", directory=directory, merge_bases={}, reworked={}, reverted={}
+            )
             for child, applied in self._find_all_applied(staging, files["tree"], children):
-                kept = staging.patch_tree(applied.start, b"".join(each.text for each in applied.kept))
-                files["merge_bases"][f"{child.name} {applied.start}"] = kept
+                if applied.record:
+                    kept = staging.patch_tree(applied.start, b"".join(each.text for each in applied.kept))
+                    files["merge_bases"][f"{child.name} {applied.start}"] = kept
                 files["reworked"][child.name] = applied.reworked
+                files["reverted"][child.name] = applied.reverted
             nested = staging.call("list_changed_nested").decode(errors="replace").splitlines()
             files["changed_submodules"] = [line.partition("\t")[2] for line in nested]
             if self._session.repository is None:
@@ -184,6 +190,7 @@ class GitExchange:
 
     def apply(self, child: Child, change: DiffSummary, forbids: Callable[[str], bool]) -> Merge:
         """See `FileExchange`."""
+        self._adopt_user_merges([child])
         parts = self.read_change(change)
         whole = child.whole_change or change
         whole_parts = parts if whole == change else self.read_change(whole)
@@ -214,23 +221,27 @@ class GitExchange:
         before = {**earlier.get("before", {}), **{each.path: each.old for each in touched}}
         record: dict[str, Any] = {"part": change.digest, "base": applied.start, "blob": change.blob, "before": before}
         record |= {"conflicts": conflicts, "marked": marked, "withheld": withheld}
-        # Release 0.8.0 merges from the whole change: it reads that digest, and that patch after the first line.
-        header = json.dumps({**record, "digest": whole.digest}).encode()
-        patch = b"".join(each.text for each in whole_parts if not withhold(each))
-        self._locate_record(child.session.id).replace(header + b"\n" + patch)
-        is_repeat = is_same and not touched
+        self._write_record(child, record, b"".join(each.text for each in whole_parts if not withhold(each)))
+        reverted = {*applied.reverted, *(() if earlier else workplace.list_reverted(child))}
         return Merge(
-            merged=merged, conflicts=conflicts, withheld=withheld, is_repeat=is_repeat, reworked=applied.reworked
+            merged=merged,
+            conflicts=conflicts,
+            withheld=withheld,
+            is_repeat=is_same and not touched,
+            reworked=applied.reworked,
+            restored=[each.path for each in touched if each.path in reverted],
         )
 
     def find_applied(self, children: Sequence[Child], *, inspects: bool) -> dict[SessionId, str]:
         """See `FileExchange`."""
+        if inspects:
+            self._adopt_user_merges(children)
         records = {each.session.id: self._read_record(each)[0] for each in children}
         digests = {child: record["digest"] for child, record in records.items() if record.get("digest")}
         if digests and inspects:
             with self._open() as staging:
                 for child, applied in self._find_all_applied(staging, staging.stage(), children):
-                    if not applied.is_whole:
+                    if applied.reverted:
                         digests.pop(child.session.id, None)
         return digests
 
@@ -250,10 +261,11 @@ class GitExchange:
     def _find_all_applied(
         self, staging: Staging, current: str, children: Sequence[Child]
     ) -> Iterator[tuple[Child, _Applied]]:
-        """Inspect the children that have a record, unless retention has removed the files that it refers to."""
+        """Inspect the children that have a record or earlier tasks, unless retention has removed their bases."""
         for child in children:
             base = workplace.find_base(child)
-            if self._read_record(child)[0] and (base is None or self._config.blobs.size(base["blob"]) is not None):
+            may_be_applied = self._read_record(child)[0] or (base and child.whole_change != child.change)
+            if may_be_applied and (base is None or self._config.blobs.size(base["blob"]) is not None):
                 yield child, self._find_applied(staging, current, child)
 
     def _find_applied(self, staging: Staging, current: str, child: Child) -> _Applied:
@@ -264,6 +276,7 @@ class GitExchange:
         else:
             start = base["tree"]
             staging.call("g", "unpack-objects", "-q", stdin=read_blob(self._config.blobs, base["blob"]))
+        undone = self._list_undone(staging, child, start, current)
         record, patch = self._read_record(child)
         if record.get("blob"):
             stored = self._config.blobs.get(record["blob"]) or b""
@@ -271,7 +284,7 @@ class GitExchange:
             patch = stored if hashlib.sha256(stored).hexdigest() == record.get("digest") else b""
         files = [each for each in split_patch(patch) if each.path not in record.get("withheld", ())]
         if not files:
-            return _Applied(start, record, is_whole=True)
+            return _Applied(start, record, reworked=undone)
         version = staging.patch_tree(start, b"".join(each.text for each in files))
         original = {each.path: each.old for each in staging.compare(start, version)}
         before = record.get("before", {})
@@ -280,13 +293,40 @@ class GitExchange:
             for each in staging.compare(version, current)
             if each.new in (original.get(each.path), before.get(each.path))
         }
-        edits = split_patch(
-            staging.call("g", "diff-tree", "-p", "-M", "--no-ext-diff", "--no-textconv", version, current)
-        )
+        edits = staging.list_edits(version, current)
         fates = find_fates(files, edits, reset, fits=lambda file: staging.accepts(current, file.text))
         kept = [each for each, fate in zip(files, fates, strict=True) if fate is not Fate.TAKEN_BACK]
         reworked = [each.path for each, fate in zip(files, fates, strict=True) if fate is Fate.REWORKED]
-        return _Applied(start, record, kept, reworked, is_whole=kept == files)
+        reverted = [each.path for each, fate in zip(files, fates, strict=True) if fate is Fate.TAKEN_BACK]
+        return _Applied(start, record, kept, sorted({*reworked, *undone}), reverted)
+
+    def _list_undone(self, staging: Staging, child: Child, start: str, current: str) -> list[str]:
+        if child.whole_change == child.change or start == current:
+            return []
+        whole, latest = (split_patch(self._read_stored(each)) for each in (child.whole_change, child.change))
+        return list_undone(whole, latest, staging.list_edits(start, current))
+
+    def _read_stored(self, change: DiffSummary | None) -> bytes:
+        """Return a change's patch, which is empty if retention has removed it."""
+        return (self._config.blobs.get(change.blob) if change and change.blob else None) or b""
+
+    def _adopt_user_merges(self, children: Sequence[Child]) -> None:
+        """Record the changes that the user has merged into the lead's checkout with `oah session apply`."""
+        changes = [(each, each.whole_change) for each in children if each.whole_change is not None]
+        if not (changes and self._has_lasting_repository and find_top(self._session, self._place)):
+            return
+        with self._open() as staging:
+            digests = staging.call("read_user_merges", *(child.session.id for child, _ in changes)).decode()
+        for (child, whole), digest in zip(changes, digests.splitlines(), strict=True):
+            change = whole.for_lead
+            if change.digest and digest in (change.digest, whole.digest):
+                merge = {"part": change.digest, "base": change.base, "blob": change.blob, "withheld": []}
+                self._write_record(child, self._read_record(child)[0] | merge, self._read_stored(whole))
+
+    def _write_record(self, child: Child, record: dict[str, Any], whole_patch: bytes) -> None:
+        """Store the record of a merge. Release 0.8.0 reads the whole change's digest, and then its patch."""
+        header = json.dumps({**record, "digest": child.whole_change and child.whole_change.digest}).encode()
+        self._locate_record(child.session.id).replace(header + b"\n" + whole_patch)
 
     def _open(self, top: Path | None = None) -> AbstractContextManager[Staging]:
         if (top := top or find_top(self._session, self._place)) is None:

@@ -13,6 +13,7 @@ from oah.adapters.git.diffs import GitBaseline, GitChanges
 from oah.adapters.git.user_config import read_user_config
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
+from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import OahError
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
@@ -87,6 +88,10 @@ class Staging(GitBaseline):
     def compare(self, old: str, new: str) -> list[Difference]:
         """Return the files that differ between two trees."""
         return _parse_raw(self.list_paths("g", "diff-tree", "-r", "-z", old, new))
+
+    def list_edits(self, old: str, new: str) -> list[FilePatch]:
+        """Return the patch between two trees by file, without binary content."""
+        return split_patch(self.call("g", "diff-tree", "-p", "-M", "--no-ext-diff", "--no-textconv", old, new))
 
     def merge(self, base: str, other: str, *, labels: tuple[str, str]) -> list[Difference]:
         """Merge the change from `base` to `other` into the working tree, and return the files that this touches."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import shutil
@@ -65,6 +66,8 @@ def apply_patch(
     record.with_suffix(".json").write_text(json.dumps(applied), encoding="ascii")
     if is_partial:
         record.with_suffix(".sources").write_text(json.dumps(sources), encoding="ascii")
+    if not conflicts:  # A lead in this checkout reads the digest, so that it does not merge the same change again.
+        record.with_name(f"{session_id}.digest").write_text(hashlib.sha256(patch).hexdigest(), encoding="ascii")
     return conflicts
 
 

@@ -13,7 +13,7 @@ from oah.adapters.homes.ignored_files import copy_ignored
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.cli.repositories.local_checkout import apply_patch
 from oah.core.model.sessions.delegation import Delivery
-from oah.core.policy.delegation.texts import brief_child
+from oah.core.policy.delegation.texts import brief_child, describe_merge, describe_next_task
 from oah.core.policy.delegation.workplace import find_base
 from tests.support.harnesses.file_exchange import Pair
 from tests.support.samples.git_repos import create_repository, git
@@ -159,6 +159,60 @@ def test_command_merges_from_the_same_base_and_keeps_the_work_of_earlier_tasks(p
     apply()
     expected = f"require ptr\n{TEXT}draft\nfix\n".replace("line 2", "mine")
     assert (pair.lead.read("a"), pair.lead.read("ptr")) == (expected, "better\n")
+
+
+@pytest.mark.parametrize(("earlier_tasks", "is_partial"), [(0, False), (1, False), (1, True)])
+def test_users_correction_of_a_change_that_the_command_merged_stays(pair, earlier_tasks, is_partial):
+    for _ in range(earlier_tasks):
+        pair.task("echo code > ptr")
+        pair.lead.shell("echo mine > own")
+    pair.task("sed -i 's/line 2/good/;s/line 9/bad/' a")
+    patch = pair.blobs.get((pair.change if is_partial else pair.whole).blob)
+    assert apply_patch(patch, pair.lead.cwd, "ses_kid", is_partial=is_partial) == []
+    pair.lead.shell("sed -i 's/bad/line 9/' a; git commit -qam corrected")
+    pair.task("echo fix >> b")
+    assert (pair.apply()["merged"], pair.lead.read("a")) == (["b"], TEXT.replace("line 2", "good"))
+
+
+def test_change_that_the_command_merged_is_applied_until_it_is_reverted(pair):
+    pair.task(ADD_POINTER)
+    apply_patch(pair.blobs.get(pair.change.blob), pair.lead.cwd, "ses_kid")
+    assert pair.is_applied()
+    pair.lead.shell("git checkout -q a; rm ptr")
+    assert not pair.is_applied()
+    assert pair.apply()["merged"] == ["a", "ptr"]
+
+
+def test_conflict_of_the_command_that_the_user_takes_back_goes_to_the_child(pair):
+    pair.task("sed -i '1c theirs' a")
+    pair.lead.shell("sed -i '1c ours' a; git commit -qam ours")
+    assert apply_patch(pair.blobs.get(pair.change.blob), pair.lead.cwd, "ses_kid") == ["a"]
+    pair.lead.shell("git checkout -q a")
+    assert pair.task().marked == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("edit", "named"), [("git checkout -q a; rm ptr image", ["a", "image", "ptr"]), ("echo mine >> a; mv ptr p", [])]
+)
+def test_removed_work_of_an_earlier_task_is_named(pair, edit, named):
+    pair.task(f"{ADD_POINTER}; echo pixel >> image")
+    pair.apply()
+    pair.task("echo 'use ptr' >> b")
+    pair.lead.shell(edit)
+    assert pair.offer()["reworked"] == {"kid": named}
+    assert pair.apply()["reworked"] == named
+
+
+@pytest.mark.parametrize("has_further_task", [False, True])
+def test_lead_is_told_that_reverted_work_returns(pair, has_further_task):
+    pair.task(ADD_POINTER)
+    assert "reverted" not in describe_merge("kid", pair.apply())
+    pair.lead.shell("git checkout -q a")
+    if has_further_task:
+        pair.task("echo fix >> b")
+        assert "reverted its change of: a." in describe_next_task("kid", pair.files)
+    assert describe_merge("kid", pair.apply()).endswith("that you had reverted in: a")
+    assert "reverted" not in describe_merge("kid", pair.apply())
 
 
 def read_whole_change(pair):

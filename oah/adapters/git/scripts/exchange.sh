@@ -21,6 +21,15 @@ pack_without_history() {
     g pack-objects -q --stdout < "$GIT_INDEX_FILE.objects"
 }
 
+# Print a line for each session that is given: the digest of the patch that `oah session apply` last merged here.
+read_user_merges() {
+  records=$(g rev-parse --absolute-git-dir)/oah-applied || return
+  for session; do
+    [ ! -f "$records/$session.digest" ] || head -c 64 "$records/$session.digest" | tr -cd 0-9a-f
+    echo
+  done
+}
+
 # Print the ignored files and directories, without the content of the latter.
 list_ignored() (
   unset GIT_INDEX_FILE

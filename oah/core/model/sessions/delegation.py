@@ -45,6 +45,7 @@ class SharedFiles(SharedTree):
         changed_submodules: The submodules with uncommitted work, which the child does not get.
         merge_bases: By a child's name and start tree, that tree with the part of its change that the lead has.
         reworked: By a child's name, the files in which the lead has undone some of that part.
+        reverted: By a child's name, the applied files that the lead has taken back. The child keeps its change of them.
     """
 
     directory: str
@@ -58,6 +59,7 @@ class SharedFiles(SharedTree):
     changed_submodules: NotRequired[list[str]]
     merge_bases: NotRequired[dict[str, str]]
     reworked: NotRequired[dict[str, list[str]]]
+    reverted: NotRequired[dict[str, list[str]]]
 
 
 class Delegated(TypedDict):
@@ -100,6 +102,7 @@ class Merge(TypedDict):
     """The paths of an applied change. `is_repeat` means that the files had the change already.
 
     `reworked` has the files in which the lead has undone some lines of an earlier merge. Those stay undone.
+    `restored` has the files whose change the lead had reverted, and has now got again.
     """
 
     merged: list[str]
@@ -107,6 +110,7 @@ class Merge(TypedDict):
     withheld: list[str]
     is_repeat: bool
     reworked: NotRequired[list[str]]
+    restored: NotRequired[list[str]]
 
 
 class ChildState(StrEnum):

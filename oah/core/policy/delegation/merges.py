@@ -106,6 +106,30 @@ def _find_fate(
     return Fate.TAKEN_BACK if is_gone and not is_moved and fits(file) else Fate.REWORKED
 
 
+def list_undone(whole: Sequence[FilePatch], latest: Sequence[FilePatch], edits: Sequence[FilePatch]) -> list[str]:
+    """Return the files in which a lead has undone work that it had applied before the child's latest task.
+
+    That work is part of the merge's base, so no merge brings it back.
+
+    Args:
+        whole: The child's change over all tasks.
+        latest: Its change since the start of the latest task.
+        edits: The lead's change since then.
+    """
+    by_child, by_lead = ({each.old_path or each.path: each for each in files} for files in (latest, edits))
+    return [each.path for each in whole if _is_undone(each, by_child.get(each.path), by_lead.get(each.path))]
+
+
+def _is_undone(whole: FilePatch, latest: FilePatch | None, edit: FilePatch | None) -> bool:
+    if edit is None:
+        return False
+    if whole.binary:
+        return latest is None and edit.binary
+    pending = _count_lines(latest) if latest else Counter()
+    later = _count_lines(edit)
+    return any(count * later[line] < 0 and not pending[line] for line, count in _count_lines(whole).items())
+
+
 def _count_lines(file: FilePatch) -> Counter[bytes]:
     """Return how many times a patch adds each line. A removal counts as negative, so a moved line does not count."""
     counts: Counter[bytes] = Counter()

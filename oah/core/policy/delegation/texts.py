@@ -40,7 +40,7 @@ def describe_result(name: str, run: Run) -> str:
         lines = [f"{name} did not finish ({run.status}{reason}). {_advise(run)}"]
     if run.report.session_diff is not None:
         change = run.report.session_diff.for_lead
-        lines.append(f"Its work so far: {_describe_change(change)}." + " Use apply to get it." * bool(change.files))
+        lines.append(f"Its unapplied work: {_describe_change(change)}." + " Use apply to get it." * bool(change.files))
     lines += (f"Warning: {each}" for each in (*run.report.warnings, *(w.message for w in run.report.file_warnings)))
     if reply := run.result:
         lines += ["Its reply:", _shorten_reply(name, reply)]
@@ -159,6 +159,8 @@ def describe_merge(name: str, merge: Merge) -> str:
             "Withheld, as submodules, as files outside your directory, or as files that you may not change without "
             f"the user's consent (from the repository's top): {paths}"
         )
+    if restored := merge.get("restored"):
+        lines.append(f"This brought back work that you had reverted in: {_list_paths(restored)}")
     lines += _describe_reworked(merge.get("reworked", ()))
     return "\n".join(lines) or f"Your files already have the change of {name}."
 
@@ -167,7 +169,13 @@ def describe_next_task(name: str, files: SharedFiles | None) -> str:
     """Describe the outcome of `delegate` for an existing child."""
     place = "your current files plus its unapplied work" if files else "its own files"
     started = f"{name} has the task, and continues its conversation on {place}. Use wait for its result."
-    return "\n".join([started, *_describe_reworked(files.get("reworked", {}).get(name, ()) if files else ())])
+    if not files:
+        return started
+    lines = [started, *_describe_reworked(files.get("reworked", {}).get(name, ()))]
+    if reverted := files.get("reverted", {}).get(name):
+        advice = "It keeps that work, and apply brings it back. If you do not want it, tell it to remove it."
+        lines.append(f"You have reverted its change of: {_list_paths(reverted)}. {advice}")
+    return "\n".join(lines)
 
 
 def _describe_reworked(paths: Sequence[str]) -> list[str]:
@@ -185,7 +193,7 @@ def list_gaps(
         environments: The Python environments that both agents use.
     """
     gaps = {
-        "the child's unapplied work conflicts with the lead's newer files, so it must resolve the markers in": (
+        "the child's unapplied work conflicted with the lead's newer files, so it got markers to resolve in": (
             delivery.marked
         ),
         f"after a conflict, the child has the lead's version of these files, and any of its own as FILE.{name}": (

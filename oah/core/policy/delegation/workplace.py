@@ -70,6 +70,13 @@ def find_base(child: Child, *, of_whole_change: bool = False) -> SharedTree | No
     return next((each for each in reversed(trees) if each["tree"] == base and each["blob"]), None)
 
 
+def list_reverted(child: Child) -> list[str]:
+    """Return the applied files that the lead had taken back when it gave the child its latest task."""
+    delegated = read_delegated(child.session)
+    files = delegated and get_latest_files(delegated)
+    return files.get("reverted", {}).get(child.name, []) if files else []
+
+
 def is_base(child: Child, tree: object) -> bool:
     """Return whether a child's change starts from this tree. None stands for the first one, as in release 0.8.0."""
     first = _list_trees(child)[0]["tree"]
