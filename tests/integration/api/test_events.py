@@ -332,7 +332,7 @@ def test_stream_for_unknown_id_returns_404(api):
 
 
 def test_client_resumes_broken_stream(api):
-    """The transport drops each connection after about 900 bytes."""
+    """The transport drops each connection after 900 bytes, even in the middle of an event."""
     client = api.client()
     session, [run] = session_of(client)
     started = api.start(session)
@@ -351,7 +351,7 @@ def test_client_resumes_broken_stream(api):
             def some():
                 size = 0
                 for piece in response.stream:
-                    yield piece
+                    yield piece[: 900 - size]
                     size += len(piece)
                     if size > 900:
                         response.close()
