@@ -320,8 +320,9 @@ class GitExchange:
         for (child, whole), digest in zip(changes, digests.splitlines(), strict=True):
             change = whole.for_lead
             if change.digest and digest in (change.digest, whole.digest):
-                merge = {"part": change.digest, "base": change.base, "blob": change.blob, "withheld": []}
-                self._write_record(child, self._read_record(child)[0] | merge, self._read_stored(whole))
+                record, _ = self._read_record(child)
+                record |= {"part": change.digest, "base": change.base, "blob": change.blob, "withheld": []}
+                self._write_record(child, record, self._read_stored(whole))
 
     def _write_record(self, child: Child, record: dict[str, Any], whole_patch: bytes) -> None:
         """Store the record of a merge. Release 0.8.0 reads the whole change's digest, and then its patch."""
