@@ -247,6 +247,7 @@ class Worker(ThreadComponent):
             spares=self._spare_keeper,
             providers=self._providers,
             breakers=Breakers(context, self._program_breaker, self._avoider),
+            free_disk_space=self._evictor.free_disk_space_for_a_start,
             on_unsaved=self._unsaved.add,
             on_events=self._notifier.notify_events,
         )

@@ -8,11 +8,13 @@ several windows, because freed capacity may wake a different worker.
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Callable
 from datetime import timedelta
 
 from oah.core.model.fleet.worker import WorkerCheck
 from oah.core.model.ids import SessionId
+from oah.core.policy.fleet.pressure import Resource
 from oah.errors import NotFound
 from oah.ports.clock import Clock
 from oah.ports.store.protocol import QueuedSession
@@ -26,6 +28,8 @@ from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgent, WarmAgents
 
 _FULL_DISK_INTERVAL = timedelta(seconds=5)
+_MAX_DISK_WAIT_SECONDS = 10
+_DISK_POLL_SECONDS = 0.05
 MAX_BLOCKED_WINDOWS = 5
 """Affinity windows for which a warm agent is kept while its run is blocked despite idle slots."""
 
@@ -89,13 +93,32 @@ class WarmAgentEvictor:
 
     def free_disk_space(self) -> timedelta | None:
         """Evict idle directories. If that is not enough, close a warm agent so that its own become idle."""
-        if self._context.free_disk_space():
-            return None
+        return None if self._context.free_disk_space() or self._close_large_agent() else _FULL_DISK_INTERVAL
+
+    def free_disk_space_for_a_start(self) -> None:
+        """Evict directories before a new agent starts. Called in the slot's thread.
+
+        On a nearly full disk, this also closes warm agents, and waits until the settler has released their sessions.
+        """
+        context = self._context
+        deadline = self._clock.monotonic() + _MAX_DISK_WAIT_SECONDS
+        while self._clock.monotonic() < deadline:
+            # This is read first, so that the eviction sees every session whose release has ended.
+            is_releasing = self.warm_agents.is_evicting or not self._settler.idle
+            if context.free_disk_space() or context.machine().has_room_for_a_run(Resource.DISK):
+                return
+            if not (is_releasing or self._close_large_agent()):
+                return
+            time.sleep(_DISK_POLL_SECONDS)
+
+    def _close_large_agent(self) -> bool:
+        """Close the least recently used agent whose space a nearly full disk needs. Return whether there was one."""
         for session_id in self.warm_agents.sessions():
             if must_free_directories(self._context, session_id):
                 self.evict([session_id])
-                return None
-        return _FULL_DISK_INTERVAL
+                if session_id not in self.warm_agents:  # A session that is claimed for its next run keeps its agent.
+                    return True
+        return False
 
     def evict(self, sessions: list[SessionId]) -> None:
         """Close warm agents. The worker owns their sessions until the settler removes the owner rows."""

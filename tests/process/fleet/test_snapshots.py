@@ -1,5 +1,6 @@
 """Session files on a fleet with separate disks, and forks on a laptop."""
 
+import shutil
 import tempfile
 
 import pytest
@@ -97,6 +98,16 @@ def test_temporary_file_can_be_renamed_into_the_users_directory(arena):
     with tempfile.TemporaryDirectory(dir="/tmp") as project:
         session = arena.fleet.client.create_session("exec", cwd=project)["id"]
         assert output(arena, session, """perl -e 'rename shift, "saved" or die $!' $(mktemp) && ls""") == ["saved"]
+
+
+def test_new_session_gets_the_space_of_warm_agents_before_it_starts(arena):
+    *earlier, new = (arena.session() for _ in range(5))
+    for session in earlier:
+        complete(arena, session, "yes | head -c 4M > data")
+    with tempfile.TemporaryFile(dir=disk(arena, FIRST), buffering=0) as filler:
+        filler.write(bytes(shutil.disk_usage(disk(arena, FIRST)).free - (3 << 20)))
+        assert output(arena, new, "yes | head -c 8M > data; wc -c < data; rm data") == [str(8 << 20)]
+    assert output(arena, earlier[0], "wc -c < data") == [str(4 << 20)]
 
 
 def test_worker_completes_sessions_that_total_ten_times_its_disk(arena):
