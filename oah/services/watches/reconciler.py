@@ -60,7 +60,7 @@ class ThreadReconciler:
         watch: Watch,
         project: Project,
         ref: ItemRef,
-        proposals: Sequence[Proposal],
+        list_proposals: Callable[[], Sequence[Proposal]],
         local_state: str | None,
         summary: PullSummary | None,
         *,
@@ -76,8 +76,11 @@ class ThreadReconciler:
         if (item := project.read_item(ref)) is None:
             self._forget(watch, project, thread)
             return None
+        proposals: Sequence[Proposal] = ()
         if not ref.is_issue:
             self.threads.record_outcome(watch, ref.number, item.state)
+            # An earlier list could lack the session that opened this pull request. A comment would then start another.
+            proposals = list_proposals()
         observer = Observer(
             watch,
             project,

@@ -144,6 +144,9 @@ class Visit:
 
     @cached_property
     def _proposals(self) -> list[Proposal]:
+        return self._load_proposals()
+
+    def _load_proposals(self) -> list[Proposal]:
         return self._list_proposals(self._watch, list(self._threads.values()))
 
     def _list_changes(self) -> bool:
@@ -281,11 +284,12 @@ class Visit:
     def _read(self, ref: ItemRef) -> bool:
         summary = self._schedule.begin_read(ref)
         try:
+            known = [] if ref.is_issue else [each for each in self._proposals if each.number == ref.number]
             delay = self._reconcile(
                 self._watch,
                 self._project,
                 ref,
-                self._proposals,
+                self._load_proposals,
                 self._states.get(ref),
                 summary,
                 working_sessions=self._working_sessions,
@@ -297,7 +301,7 @@ class Visit:
             return False
         self._schedule.end_read(ref)
         self.has_read = True
-        self._memory.mark_read(each for each in self._proposals if not ref.is_issue and each.number == ref.number)
+        self._memory.mark_read(known)
         if delay is not None:
             self._schedule.schedule(ref, self._now + max(delay, self._interval))
         return True

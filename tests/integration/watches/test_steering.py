@@ -286,6 +286,21 @@ def test_pull_request_takes_reviews_if_its_issue_was_closed_at_once_and_reopened
     assert "Rename it" in world.prompt()
 
 
+def test_command_reaches_the_session_that_records_its_pull_request_during_the_poll(world, repo):
+    def finish_and_comment(phase, method, path):
+        if path.endswith(f"/issues/{issue.number}") and not pull.comments:
+            world.finish(fence, world.publish(repo, fence))
+            repo.comment(pull, "/oah add a test")
+
+    issue, session = start_issue(world, repo)
+    fence = world.start(session)
+    pull = repo.open(branch=f"oah/{session.id}", by="oah")
+    world.forge.hook = finish_and_comment
+    world.poll(2)
+    assert [each.session_id for each in world.runs()] == [session.id] * 2
+    assert "add a test" in world.prompt()
+
+
 def test_reopened_pull_request_takes_reviews_and_knows_its_issue(world, repo):
     issue, _, pull = start_pull_request(world, repo)
     repo.edit(issue, "Round down")
