@@ -88,19 +88,19 @@ class AgentSpec:
         agent_id: Identifies the process tree on the host. The caller picks a new ID for each launch.
         home: The session's home, created if missing. It is the agent's HOME, unless `user` is set.
         tmp: The session's private TMPDIR, which must exist.
-        deadline_boottime: CLOCK_BOOTTIME at which the deadman kills the agent, unless extended.
+        deadline_boottime: CLOCK_BOOTTIME at which a watchdog timer, the deadman, kills the agent, unless extended.
         env: Additions to the profile's clean environment, with secret references already resolved.
         path: The `PATH` that replaces the worker's, unless it is empty.
         proxy_url: The address that replaces the provider's, as the profile's `[proxy]` table describes.
-        network: The program's own network, if the session has a host list.
+        network: The program's own network, if the session may reach only a list of allowed hosts.
         session_ref: The program's own conversation ID, if the profile supports resuming.
         fresh_because: Reason not to resume the conversation, reported as `ResumeInfo.reason`.
         options: The session's options, which the profile maps to the program.
         deny_patterns: The patterns of the deny rules, to be checked before every tool call.
         user: The real home, variables and extensions, if the agent runs as its user.
-        configuration: The settings of that user's program.
+        configuration: The user's own settings for the agent program.
         config_source: Where the project's configuration comes from.
-        trusted_config: That configuration, if it comes from the trusted branch.
+        trusted_config: The project's configuration, if it comes from the trusted branch.
         user_rules: The permission settings of a private server's user, for the profile's `options.user_rules`.
         home_files: Texts by path below the home, which are kept up to date. An empty text removes the file.
         home_links: Targets of symbolic links by path below the home. An empty target removes the link.
@@ -173,17 +173,19 @@ class TurnRequest:
         ladder: Grace periods for a cancel. A timeout kills the agent immediately.
         env: Variables specific to the run, such as its key and the API address.
         options: The run's options, such as its attachments.
-        instructions: The current value of that option, if it may differ from the one at the agent's start.
+        instructions: The current `instructions` option, if it may have changed since the agent started.
         secrets: Variables whose secrets have changed since the agent started.
         one_line: Replace line breaks with spaces for programs that read one line at a time.
         goes_on: More input follows in this attempt, so keep the recording open while the agent is warm.
         may_follow_up: The reply may need a follow-up turn, so keep the recording open likewise.
-        take_refusal_reason: Returns the reason that came with the answer. A driver calls it only if it passes that on.
+        take_refusal_reason: Returns the reason that a user gave for refusing the agent's request. A driver calls it
+            only if it can pass the reason to the program.
         delivered: Called once in the slot thread after verified or unverified delivery. Must not block.
         turn: Identifies the run's own input in `ResumeInfo.open_turn`. Empty for other input.
         continues: `input` is a notice that continues `ResumeInfo.open_turn`.
         follows_up: `input` is OAH's own prompt after the run's input. A rollback removes both turns.
-        approval: Answers the turn's first question for a person, if that is about exactly the approved call.
+        approval: A user's earlier permission for one tool call. It answers the turn's first question that needs a
+            user, if that question is about exactly the same call.
         progressed: Called by drivers that can continue a turn, from one thread at a time. Must not block.
     """
 
@@ -331,7 +333,10 @@ class Agent(Protocol):
         """Whether and how the conversation was resumed. Set on open; a turn may update it."""
 
     def bind(self, *, run_id: str, attempt: int) -> None:
-        """Assign the next run to a warm agent and start a new recording. `open` binds the first run."""
+        """Assign the next run to an agent kept alive from an earlier run, and start a new terminal recording.
+
+        `AgentFactory.open` binds the first run.
+        """
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         """Send the input and wait for the reply. Agent failures are returned in the result.
@@ -363,10 +368,12 @@ class Agent(Protocol):
         """
 
     def identify_only_call(self) -> str | None:
-        """Return the digest of the call whose approval is all that a `waiting` turn still does, or else None.
+        """Return the digest of the tool call that awaits approval, if a `waiting` turn has no other work in progress.
 
-        The digest is empty if the call cannot be recognized later. Reports the turn's latest progress, because the run
-        may now fall asleep. Callable from any thread.
+        Otherwise, return None. The digest is empty if a later process could not recognize the call.
+
+        Also reports the turn's latest progress, because the run may now sleep, that is, wait without a process or a
+        lease. Callable from any thread.
         """
 
     def is_question_untouched(self) -> bool:

@@ -1,4 +1,8 @@
-"""Interface for moving files between a lead and its children, which may be on different hosts."""
+"""Interface for moving files between a lead and its children, which may be on different hosts.
+
+A *lead* is a session whose agent delegates tasks. Each *child* is a session that works on a copy of the lead's files.
+The lead can then *apply* the child's change, which merges that change into its own files.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +19,13 @@ from oah.ports.homes import PreparedHome
 
 
 class FileExchange(Protocol):
-    """The files of one attempt. Methods raise OahError or OSError, and must not be called concurrently."""
+    """Moves files between a delegating session (the lead) and its child sessions, during one attempt of a run.
+
+    Methods raise OahError or OSError, and must not be called concurrently.
+    """
 
     def receive(self, name: str, files: SharedFiles | None) -> Delivery | None:
-        """Give a child its lead's commit and files, with its own unapplied work on top.
+        """Update a child's directory to its lead's commit and files, keeping the work that the lead has not merged.
 
         Returns None if an earlier run has received these files.
         """
@@ -32,14 +39,14 @@ class FileExchange(Protocol):
         ...
 
     def copy_ignored(self, source: str, paths: Sequence[str]) -> list[str]:
-        """Give a child these ignored paths of its lead's directory `source`, and return those that it did not get.
+        """Copy git-ignored `paths` from the lead's directory `source` to a child, and return the paths not copied.
 
         The child's agent must not be running.
         """
         ...
 
     def begin_work(self) -> None:
-        """Note that the child's directory is ready, so that any later file is its agent's."""
+        """Record that the child's directory is ready, so that files written later count as its agent's work."""
         ...
 
     def list_left_behind(self) -> list[str]:
@@ -51,11 +58,13 @@ class FileExchange(Protocol):
         ...
 
     def read_change(self, change: DiffSummary) -> list[FilePatch]:
-        """Return the files of a child's change."""
+        """Return the patch of each file that a child has changed."""
         ...
 
     def share(self, children: Sequence[Child], *, is_local: bool) -> SharedFiles | None:
-        """Store the commit and the files that git does not ignore. Return None outside a git repository.
+        """Store the lead's commit and the files that git does not ignore, for its children to receive.
+
+        Returns None outside a git repository.
 
         Args:
             children: The existing children that will get the files.
@@ -64,11 +73,14 @@ class FileExchange(Protocol):
         ...
 
     def apply(self, child: Child, change: DiffSummary, forbids: Callable[[str], bool]) -> Merge:
-        """Merge the part of a child's change that the files lack. The index and the branch stay as they are."""
+        """Merge the part of a child's change that the lead's files lack. The git index and the branch are unchanged."""
         ...
 
     def find_applied(self, children: Sequence[Child], *, inspects: bool) -> dict[SessionId, str]:
-        """Return the digests of the applied changes. If it `inspects` the files, a reverted change does not count."""
+        """Return the digest of the change that the lead has merged from each child, by the child's session ID.
+
+        With `inspects`, the lead's files are examined too, and a change that was reverted there is left out.
+        """
         ...
 
     def list_unresolved(self, child: Child) -> list[str]:
@@ -76,7 +88,7 @@ class FileExchange(Protocol):
         ...
 
     def forget_applied(self, child: SessionId) -> None:
-        """Delete the record of a merge, because the files may be older than it."""
+        """Delete the record that a child's change was merged, because the lead's files may predate that merge."""
         ...
 
 

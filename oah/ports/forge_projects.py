@@ -1,4 +1,4 @@
-"""Interface to the issues, reviews and checks of a repository on a forge."""
+"""Interface to the issues, reviews and checks of a repository on a forge, a git server such as GitHub or GitLab."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from oah.core.parsing.git_url import GitUrl
 
 
 class Project(Protocol):
-    """One repository's API under one token. Methods raise `AgentError`."""
+    """API client for one repository on a server such as GitHub, using one token. Methods raise `AgentError`."""
 
     @property
     def settle_time(self) -> timedelta:
-        """The time after an update during which another one may keep the item's timestamp."""
+        """How long after an update of an issue or pull request a second update may leave its timestamp unchanged."""
 
     def list_quotas(self) -> list[Quota]:
-        """Return the token's quotas as of its last response, without a request."""
+        """Return the token's API rate limits as of the last response, without making a request."""
 
     def describe(self) -> ProjectInfo:
         """Return the repository's identity and the token's rights."""
@@ -78,12 +78,15 @@ class Project(Protocol):
         """Return a check's log, or an empty string if the forge does not give it."""
 
     def find_attachment(self, link: str) -> Attachment | None:
-        """Return the file to which a link in a text leads, if that is in the forge's own storage."""
+        """Return the attached file to which a link leads, or None if the link is not to the server's own storage."""
 
     def read_attachment(
         self, attachment: Attachment, source: TextRef, *, max_bytes: int, anonymous: bool = False
     ) -> bytes:
-        """Download a file of the text `source`, with the token unless `anonymous` is set. A larger one is an error."""
+        """Download a file that is attached to the description or comment `source`.
+
+        The request uses the token unless `anonymous` is set. A file larger than `max_bytes` is an error.
+        """
 
     def read_diff(self, ref: ItemRef, commit: str) -> list[FileDiff] | None:
         """Return the files that a pull request changes, or None if `commit` is no longer its latest."""

@@ -1,4 +1,9 @@
-"""Interfaces for preparing, saving and cleaning up session home directories."""
+"""Interfaces for preparing, saving and cleaning up session home directories.
+
+A session's *home* is the directory in which its agent stores the conversation. A *snapshot* is a copy of the session's
+files in the blob store, from which another worker can restore them. A *checkpoint* is a snapshot of a turn in progress.
+A *shared base* is a stored checkout or setup result to which many sessions' snapshots refer.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +21,7 @@ from oah.core.model.storage.home import FileWarning, HomeRules, SessionHome
 from oah.core.policy.storage.checkout_changes import CheckoutChanges
 
 FILES_MISSING = "files_missing"
-"""Error code for a session that must be held, because its last run's files are unavailable."""
+"""Error code for a session that may not start runs, because its last run's files are unavailable."""
 CompareCommits = Callable[[str, str], CheckoutChanges | None]
 """Returns how the checkouts of two commits differ, or None if that is unknown."""
 
@@ -81,7 +86,10 @@ class SessionDirectoryCleaner(Protocol):
 
 
 class CheckoutSource(Protocol):
-    """Supplies the content of a damaged base from the session's git server. Methods raise AgentError."""
+    """Downloads a repository from its git server when the stored checkout that snapshots share is damaged.
+
+    Methods raise AgentError.
+    """
 
     def clone(self, into: Path, commit: str | None) -> None:
         """Create a private clone at a commit, or else at the one that the session's branch starts from."""
@@ -105,18 +113,21 @@ class Homes(Protocol):
     def prepare(self, session: Session, rules: HomeRules, source: CheckoutSource | None = None) -> PreparedHome:
         """Prepare the directories of a session that has no live agent, restoring those that are out of date.
 
-        `source` is used only if a base is damaged. Raises AgentError `files_missing` if the session must be held. The
-        code is `home_unavailable` if the blob store or the disk fails, a damaged base cannot be replaced, or no
-        directory is configured for shared homes.
+        `source` is used only if a shared base, the stored checkout on which the snapshot builds, is damaged.
+
+        Raises AgentError `files_missing` if the session must wait because its files are unavailable. The code is
+        `home_unavailable` if the blob store or the disk fails, a damaged base cannot be replaced, or no directory is
+        configured for shared homes.
         """
         ...
 
     def finish_setup(
         self, place: PreparedHome, session: Session, rules: HomeRules, *, failure: str | None
     ) -> PreparedHome:
-        """Put the session's own files back after the setup that `place` awaits, and return the updated directories.
+        """Complete a restore for which the repository's setup command had to run again, as `place.awaits_setup` asks.
 
-        After a `failure` of the setup, this raises the errors of `prepare` unless the loss has been accepted.
+        Puts the session's own files back, and returns the updated directories. `failure` says why the setup failed, if
+        it did. This then raises the errors of `prepare`, unless the loss of the files has been accepted.
         """
         ...
 
@@ -140,7 +151,7 @@ class Homes(Protocol):
         ...
 
     def save(self, place: PreparedHome, session: Session, rules: HomeRules) -> SessionHome:
-        """Take a snapshot after an attempt, and return the state to settle with the outcome.
+        """Take a snapshot after an attempt, and return the home's state to record in SQL with the attempt's outcome.
 
         The snapshot of `place.state` is kept, in case the outcome does not commit. A failure raises nothing: it adds a
         warning and pins the session to this host.
@@ -150,7 +161,9 @@ class Homes(Protocol):
     def save_again(
         self, session: Session, rules: HomeRules, *, is_idle: Callable[[], bool], record: Callable[[SessionHome], bool]
     ) -> bool:
-        """Repeat a failed snapshot without the session's lease. Return False if it is in use or `record` refuses.
+        """Retry a failed snapshot without taking the session's lease.
+
+        Returns False if `is_idle` finds the session in use, or if `record` refuses to store the home's new state.
 
         `is_idle` and `record` are called under a lock that `prepare` and the disk's other workers wait for. No blob is
         deleted. Raises Unavailable during an outage, or AgentError `home_unavailable` if another try would not help.
@@ -183,7 +196,7 @@ class Homes(Protocol):
         ...
 
     def least_recently_used(self) -> Sequence[SessionId]:
-        """Return the sessions that have directories on this host's own disk."""
+        """Return the sessions that have directories on this host's own disk, the least recently used first."""
         ...
 
     def disk_usage(self, session_id: SessionId) -> int:

@@ -1,4 +1,4 @@
-"""A network of its own for a session's program, from which only a host list can be reached."""
+"""Interfaces for running a session's program in a private network, from which it can reach only allowed hosts."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Protocol
 
 
 class Gate(Protocol):
-    """Decides about the connections that leave one private network. Its methods do not block."""
+    """Allows or refuses the outbound connections of one session's private network. Its methods do not block."""
 
     @property
     def session_id(self) -> str: ...
@@ -24,11 +24,14 @@ class PrivateNetwork(Protocol):
 
     @property
     def ports(self) -> Sequence[int]:
-        """The loopback ports inside. The first is the proxy's, and the others lead to the worker's host."""
+        """The loopback ports inside the network. The first is the proxy's, and the others lead to the worker's host."""
 
     @property
     def env(self) -> Mapping[str, str]:
-        """The variables that send programs to the proxy."""
+        """The environment variables that make programs connect through the worker's proxy."""
 
     def serve(self, listeners: Sequence[int]) -> Callable[[], None]:
-        """Take over the descriptor of each port, and return a function that closes them. Neither blocks."""
+        """Take ownership of the listening socket of each of the `ports`, and serve its connections.
+
+        Returns a function that closes the sockets. Neither this method nor that function blocks.
+        """

@@ -9,7 +9,10 @@ from oah.ports.store.protocol import RunFence, Settlement
 
 
 class OutcomeSpool(Protocol):
-    """Durable outcome spool, stored next to the worker's name lock."""
+    """Keeps attempts' outcomes on the worker's disk until they can be written to SQL.
+
+    The spool is stored next to the lock file that reserves the worker's name.
+    """
 
     def save(self, settlements: Sequence[Settlement]) -> None:
         """Save outcomes and return once they are on disk. Idempotent. Raises Unavailable if the write fails."""
@@ -20,7 +23,7 @@ class OutcomeSpool(Protocol):
         ...
 
     def mark_delivered(self, fences: Sequence[RunFence]) -> None:
-        """Mark outcomes as delivered, whether SQL wrote them or the fence rejected them."""
+        """Mark outcomes as delivered, whether SQL stored them or rejected them because their attempt was stale."""
         ...
 
     def worker_ids(self) -> tuple[str, ...]:

@@ -1,4 +1,6 @@
-"""Interface of the worker's proxy, which adds keys to agents' requests and meters the responses.
+"""Interface of the worker's HTTP proxy, which adds API keys to agents' requests and meters the responses.
+
+An agent has only a *placeholder*, a dummy value that the proxy replaces with the real key.
 
 The proxy moves bytes. Every decision comes from a `Ticket`, whose methods may block unless they say otherwise.
 """
@@ -28,7 +30,7 @@ def format_placeholder(nonce: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """Send the request to `origin`, with the key of each placeholder.
+    """Send the request to `origin`, replacing each placeholder with the real API key that `keys` maps it to.
 
     With an `idempotency_key`, the request is repeated while the origin is unavailable or has no result yet.
     """
@@ -55,7 +57,7 @@ class Refuse:
 
 
 class Ticket(Protocol):
-    """Decides about one request that a session sends through the proxy, and records its usage."""
+    """Decides whether the proxy forwards, delays or refuses one request of a session, and records its usage."""
 
     @property
     def session_id(self) -> str: ...
@@ -68,7 +70,10 @@ class Ticket(Protocol):
         """Decide what happens to the request now. Called before each time that it is sent."""
 
     def hold_key(self, wait: timedelta, message: str) -> None:
-        """Make all workers hold the requests that have this request's key and model."""
+        """Make all workers delay the requests with this request's API key and model for `wait`, after a rate limit.
+
+        `message` is the provider's explanation of the limit.
+        """
 
     def record_latency(self, seconds: float) -> None:
         """Record the time until a response's headers arrived. Does not block."""
@@ -77,7 +82,7 @@ class Ticket(Protocol):
         """Record how a response ended. Does not block."""
 
     def report(self, usage: Usage, model: str) -> None:
-        """Replace the usage of the response so far. Does not block."""
+        """Record the response's total usage so far, replacing any earlier report. Does not block."""
 
     def report_uncounted(self) -> None:
         """Record that a complete response has stated no usage. Does not block."""

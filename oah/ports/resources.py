@@ -13,7 +13,10 @@ from oah.core.policy.fleet.container_limits import Supply
 
 @dataclass(eq=False)
 class AttemptMeter:
-    """The use of one attempt so far, which the monitor updates. `violation` is set before it kills the processes."""
+    """The CPU time and peak memory of one attempt so far, which `ResourceMonitor` updates.
+
+    The monitor sets `violation` before it kills the attempt's processes.
+    """
 
     limits: ResourceLimits
     cpu_seconds: float = 0.0
@@ -23,10 +26,10 @@ class AttemptMeter:
 
 
 class ResourceMonitor(Protocol):
-    """Thread-safe accounting by session."""
+    """Measures the resource usage of each session's processes, and enforces their limits. Thread-safe."""
 
     def begin(self, session_id: str, limits: ResourceLimits) -> AttemptMeter:
-        """Count the session's use from now on, until `end` or until the meter is dropped."""
+        """Measure the session's resource usage from now on, until `end` is called or the returned meter is dropped."""
         ...
 
     def end(self, session_id: str) -> None:

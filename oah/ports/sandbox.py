@@ -40,7 +40,7 @@ class Sandbox(Protocol):
         """Return whether the sandbox hides a resolved path from a session that does not own it."""
 
     def authorize_session(self, cwd: str, workspace_id: str, session_id: str, options: SessionOptions) -> Path:
-        """Like `authorize_cwd`, but also refuse a child a directory that its parent cannot reach.
+        """Like `authorize_cwd`, but also refuse a child session a directory that its parent session cannot reach.
 
         Use this to build the sandbox of a session's program.
         """

@@ -1,7 +1,8 @@
-"""Interfaces to the files that a worker prepares before a new session needs them.
+"""Interfaces to spare directories, which a worker prepares so that a repository's next session starts quickly.
 
-`oah.core.policy.storage.spare_directories` defines the terms. No fault of a spare reaches a session, which then
-builds its own files.
+A *spare directory* holds an unused git checkout and a *cached setup*: the files that the repository's setup command
+produced earlier, such as installed dependencies. A new session takes both by renaming them. A faulty spare directory
+never fails a session, which then builds its own files. The rules are in `oah.core.policy.storage.spare_directories`.
 """
 
 from __future__ import annotations
@@ -25,56 +26,84 @@ class Abandoned(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Seed:
-    """A spare's checkout of a commit, which a new clone takes by renaming it. Its `.git` holds only the index."""
+    """A checkout of one commit, prepared in advance, which a new clone takes by renaming it.
+
+    Its `.git` directory holds only the git index.
+    """
 
     path: Path
     commit: str
 
 
 class Claim(Protocol):
-    """The spare directory's checkout and cached setup that are reserved for one new session."""
+    """The files reserved for one new session: a prepared checkout, and the cached result of the setup command."""
 
     @property
     def seed(self) -> Seed | None:
-        """The checkout, if there is a current spare."""
+        """The prepared checkout, or None if the repository had no up-to-date spare directory."""
 
     def move_index(self, top: Path) -> None:
-        """Move the spare's snapshot index to the clone at `top`, so that a snapshot need not read the files again."""
+        """Move the prepared checkout's snapshot index to the clone at `top`.
+
+        That index lists the files that are already stored, so the session's next snapshot need not read them again.
+        """
 
     def find_setup(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
-        """Return the trees of a cache entry by name, if they were unpacked in advance."""
+        """Return the directories into which the setup cache's `entry` was unpacked in advance, or None if it was not.
+
+        The result has one directory for the session's home and one for its working directory. If the entry is still
+        being unpacked, this waits.
+        """
 
     def record(self, seed_use: SeedUse, entry: str | None, *, is_restored: bool) -> None:
-        """Count the claim, and remember the cache entry that its session needed."""
+        """Count in a metric whether the session could use the prepared files.
+
+        Also remember `entry`, the setup cache entry that the session needed, to predict the next session's entry.
+        """
 
 
 class SpareDirectories(Protocol):
-    """A worker's spare directories. Thread-safe, but only one thread may build."""
+    """A worker's spare directories: checkouts and setup results, prepared for each repository's next session.
+
+    Thread-safe, but only one thread may call `build`.
+    """
 
     def claim(self, key: SpareKey, *, may_cache: bool) -> AbstractContextManager[Claim]:
-        """Hold a repository's spare, and give up the files that the block has not taken.
+        """Reserve a repository's spare directory for a `with` block, and then discard the files that were not taken.
 
-        Without a spare, the likely setup is unpacked in the background, unless `may_cache` is false.
+        If there is no spare directory, the setup cache entry that the session probably needs is unpacked in the
+        background, unless `may_cache` is false.
         """
 
     def build(self, key: SpareKey, proceed: Proceed) -> BuildOutcome:
-        """Build a repository's spare unless it has a current one. Raises only the errors of `proceed`."""
+        """Prepare a spare directory for a repository's next session, unless an up-to-date one exists.
+
+        Raises only the errors of `proceed`. Other failures are returned as the outcome.
+        """
 
     def keep_only(self, keys: Collection[SpareKey]) -> bool:
-        """Delete all other spares, and those of dead workers. Return whether nothing is left of them."""
+        """Delete this worker's spare directories that are not in `keys`, and those that dead workers have left.
+
+        Returns whether the deletion is complete.
+        """
 
     def release_space(self, *, force: bool = False) -> bool:
-        """Delete all spares if a disk is filling up, or with `force`. Return whether there were any."""
+        """Free disk space by deleting all spare directories, the checkouts prepared for future sessions.
+
+        Without `force`, this happens only if a disk is filling up. `force` also aborts a build in progress. Returns
+        whether any finished spare directory was discarded.
+        """
 
     def close(self, *, may_linger: bool) -> None:
-        """Give up all spares when the worker stops.
+        """Discard all spare directories when the worker stops.
 
-        With `may_linger`, the usual cleanup deletes them in steps. Otherwise, the next worker's `keep_only` does.
+        The checkouts are deleted later, so that the worker exits quickly. With `may_linger`, the periodic cleanup of
+        session directories deletes them in steps. Otherwise, the next worker's `keep_only` does.
         """
 
 
 class SpareCheckouts(Protocol):
-    """Writes a spare's checkout with git. This contacts no server, and runs no hook or filter."""
+    """Checks out a commit with git for a future session. This contacts no server, and runs no hook or filter."""
 
     def has_commit(self, key: SpareKey, commit: str, scratch: Path) -> bool:
         """Return whether the worker's git cache has a commit."""
@@ -89,8 +118,8 @@ class SpareCheckouts(Protocol):
         finish: Callable[[], None],
         proceed: Proceed,
     ) -> None:
-        """Write a commit's files to `top`, whose parent is private. Raises AgentError or OSError.
+        """Check out a commit into the directory `top`, whose parent is private. Raises AgentError or OSError.
 
-        `history` is a `StoredHistory` for a commit that the cache lacks. `finish` may change the files' timestamps and
-        owners before git records them.
+        If the worker's git cache lacks the commit, `history` supplies the git packs, as `StoredHistory` describes.
+        `finish` may change the files' timestamps and owners before git records them in its index.
         """

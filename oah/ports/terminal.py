@@ -1,4 +1,6 @@
-"""Interfaces for agent terminals and the host process that owns the agents.
+"""Interfaces for agent terminals and the PTY host, the worker's child process that starts and kills agents.
+
+The host's *deadman* is a timer that kills an agent at a deadline, unless the worker keeps extending that deadline.
 
 Output buffers are bounded. A full buffer blocks the program in lossless mode, and otherwise drops its oldest bytes.
 Writes must not block past their deadline. An agent's process tree must be dead by its deadline, and is reported dead
@@ -181,7 +183,7 @@ class HostLost:
 
 
 class AgentHost(Protocol):
-    """The worker's thread-safe interface to the PTY host."""
+    """The worker's thread-safe interface to the PTY host, its child process that starts and kills agents."""
 
     def sweep(self) -> SweepReport:
         """Kill processes left by earlier workers with this name on this host, and verify that they are gone.
@@ -223,9 +225,10 @@ class AgentHost(Protocol):
         """
 
     def confirm_mark(self, *, begun_boottime: float) -> None:
-        """Report a successful SQL liveness mark that began at `begun_boottime`, without blocking.
+        """Report that the worker has renewed its liveness mark, the timestamp in SQL that proves it owns its sessions.
 
-        Agents frozen after a stall resume only if the mark began after the freeze.
+        `begun_boottime` is when that write began. Agents frozen after a stall resume only if it began after the freeze.
+        Does not block.
         """
 
     def responded_at(self) -> float:

@@ -114,7 +114,11 @@ class Snapshots(Protocol):
         ...
 
     def find_settled(self, key: str, session_id: SessionId) -> str | None:
-        """Return the snapshot of the last run before a checkpoint, if any. Raises Conflict `snapshot_unavailable`."""
+        """Return `key`, unless it names a checkpoint, which is a snapshot of a turn in progress.
+
+        For a checkpoint, return the key of the snapshot that the last finished run left, or None if there is none.
+        Raises Conflict `snapshot_unavailable`.
+        """
         ...
 
     def copy(self, key: str, source: SessionId, target: SessionId) -> tuple[str, str | None]:
@@ -132,14 +136,15 @@ class Snapshots(Protocol):
         ...
 
     def verify(self, sessions: Iterable[Session], *, check_bases: bool = True) -> list[DamagedBlob]:
-        """Read the sessions' current and kept snapshots and all bases, and return the damaged blobs.
+        """Read the sessions' current and kept snapshots and all shared bases, and return the damaged blobs.
 
-        A damaged base is retired. A pack that is intact again loses its damage mark.
+        A shared base is a stored checkout or setup result to which many snapshots refer. A damaged base is retired. A
+        pack, which is a blob of file chunks, loses its damage mark if it is intact again.
         """
         ...
 
     def refers_to(self, session: Session, packs: Collection[str]) -> bool:
-        """Return whether the session's current snapshot needs one of these packs of a base."""
+        """Return whether the session's current snapshot needs one of `packs`, which are shared blobs of file chunks."""
         ...
 
     def discard(self, session_id: SessionId) -> None:

@@ -19,7 +19,7 @@ class WorktreeMetadata:
     base: str | None = None
     """The commit that the branch started at. Unknown for worktrees of releases up to 0.2.0."""
     offline: bool = False
-    """Whether a session with a host list has used the worktree."""
+    """Whether a session that may reach only a list of allowed hosts has used the worktree."""
 
 
 class Worktrees(Protocol):

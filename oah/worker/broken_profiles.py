@@ -1,4 +1,4 @@
-"""The profiles that have broken on a running worker."""
+"""Track the agent profiles whose programs can no longer start on a running worker."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from oah.core.policy.dispatch.breaker import Withdrawal
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokenProfile:
-    """A profile's fault and its effect. The times are monotonic seconds."""
+    """Why a profile's program cannot start, and which of its sessions the worker therefore leaves to other workers.
+
+    The times are monotonic seconds.
+    """
 
     fault: WorkerFault
     withdrawal: Withdrawal

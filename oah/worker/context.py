@@ -86,7 +86,7 @@ class WorkerRules:
     checkpoint: timedelta = timedelta(seconds=30)
     """Interval between the checkpoints of a turn, or zero for none."""
     sleep: timedelta = timedelta(minutes=10)
-    """Wait for an approval after which a run falls asleep, or zero for never."""
+    """How long a run waits for an approval before it gives up its process and lease, or zero for no limit."""
     breaker_delay: timedelta = timedelta(0)
     """The longest time for which a circuit breaker may delay a run, or zero for no breakers."""
     expects_isolation: bool = True
@@ -116,16 +116,16 @@ class ProfileRules:
     """What a worker needs to know about one agent profile, merged over the deployment's defaults."""
 
     slot_weight: int = 1
-    """The number of slots that its agent occupies."""
+    """The number of worker slots that the profile's agent occupies."""
     memory_bytes: int = 0
-    """The memory that it says its agent needs, or 0."""
+    """The memory that the agent needs according to the profile, or 0."""
     home: HomeRules | None = None
-    """None if its agents have no files."""
+    """How the agent's home directory is stored, or None if the agent has no files."""
     provider: ProviderRules | None = None
     """How its program reaches its model, or None if it has no model."""
     retry: RetryRules = field(default_factory=RetryRules)
     hooks: tuple[Hook, ...] = ()
-    """The deployment's hooks followed by its own."""
+    """The deployment's hooks followed by the profile's."""
     answers: tuple[Rule, ...] = ()
     wait_timeout: timedelta = timedelta(days=1)
     """How long a question may remain unanswered."""
@@ -133,7 +133,7 @@ class ProfileRules:
     """Whether its program reads its variables from `run.env` before each run."""
     takes_messages: bool = True
     takes_instructions: bool = False
-    """Whether it can add text to its agent's system prompt."""
+    """Whether the profile can add text to the agent's system prompt."""
     takes_tools: bool = False
     """Whether its agent can get the delegation tools."""
     has_model: bool = False
@@ -226,14 +226,14 @@ class WorkerContext:
     repositories: RepositoryAdapters | None = None
     spares: SpareDirectories | None = None
     keeps_spares: bool = False
-    """Whether the worker builds spare directories. It may do so only if no session can see them."""
+    """Whether the worker prepares checkouts for future sessions. It may do so only if no session can see them."""
     cleanup: Callable[[], object]
     """Deletes one batch of closed sessions' directories on this host."""
     free_disk_space: Callable[[], bool]
     """Evicts idle directories if the disk is filling up, and returns whether it then has enough space."""
     resources: ResourceMonitor
     container: Container | None = None
-    """The limits that the worker guards, or None to guard none."""
+    """The container's memory, process and disk limits that the worker keeps its sessions within, if any."""
     read_blob: Callable[[str], bytes | None]
     secrets: Secrets
     key_ids: Callable[[], frozenset[str]]
@@ -274,16 +274,16 @@ class WorkerContext:
     sole_session: SoleSession | None = None
     """Tracks the stage of a single-use worker. None for a shared worker."""
     served_pools: ServedPools | None = None
-    """The pools that a session worker serves in place of `pool`."""
+    """The pools to serve in place of `pool`, if this worker runs the sessions of `oah exec`."""
 
     @property
     def use(self) -> WorkerUse | None:
-        """The stage of a single-use worker."""
+        """The lifecycle stage of a single-use worker, which serves only one session. None for any other worker."""
         return None if self.sole_session is None else self.sole_session.use
 
     @property
     def takes_new_sessions(self) -> bool:
-        """Whether the worker is shared or still fresh."""
+        """Whether the worker may take a new session. A single-use worker may do so only until it has had one."""
         return self.use in (None, WorkerUse.FRESH)
 
     def slot_weight(self, profile: str) -> int:
@@ -309,7 +309,10 @@ class WorkerContext:
 
     @property
     def served_lanes(self) -> tuple[Lane, ...]:
-        """The lanes whose profile has no pending or failed check, and has not been left to healthy peers."""
+        """The lanes (queues for one pool and profile) that this worker currently serves.
+
+        A lane is left out if its profile has a pending or failed check, or has been left to healthy workers.
+        """
         return self._list_lanes(Withdrawal.NONE)
 
     def _list_lanes(self, *withdrawals: Withdrawal) -> tuple[Lane, ...]:

@@ -1,4 +1,4 @@
-"""Run the claimer and settler on a thread whenever they have work.
+"""Run the claimer, which starts runs, and the settler, which records their outcomes, whenever they have work.
 
 With PostgreSQL, each has its own loop. With SQLite, which allows one writer, they share a loop. The settler then runs
 first to free capacity for the next claim.

@@ -1,7 +1,7 @@
 """Reserve a worker name by locking a file in `<data>/workers/<name>/`.
 
-Holding the lock proves that earlier incarnations on this host have exited, so their processes can be killed and their
-runs recovered. The same name on another host is a different worker.
+Holding the lock proves that earlier worker processes with this name on this host have exited, so their agents can be
+killed and their runs recovered. The same name on another host is a different worker.
 """
 
 from __future__ import annotations
@@ -34,7 +34,10 @@ class Identity:
     descriptor: int
 
     def worker_id(self, nonce: str) -> WorkerId:
-        """Build the ID of this incarnation."""
+        """Build the ID of this worker process from the worker's name and the first 12 characters of a random `nonce`.
+
+        A restarted worker can have the same name, so the nonce distinguishes it from its earlier processes.
+        """
         return WorkerId(f"{self.name}.{nonce[:12]}")
 
     def mark_ready(self) -> None:

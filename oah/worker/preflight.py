@@ -55,7 +55,7 @@ class Preflight:
     blob_failures: int = field(default=0, init=False)
     """How often the check of the blob store has failed."""
     _found: Mapping[WorkerCheck, Unavailable] = field(default_factory=dict, init=False)
-    """The failures of the last check, without a suspicion that arose since."""
+    """The failures of the last check, without any that `suspect_blobs` has added since."""
     _blobs_failed_at: float | None = field(default=None, init=False)
     _checked_at: float = field(default=0.0, init=False)
     _callbacks: list[Callable[[], None]] = field(default_factory=list, init=False)
@@ -80,12 +80,15 @@ class Preflight:
         return self._time_until_due()
 
     def suspect_blobs(self, error: Unavailable) -> None:
-        """Stop claiming after a failed request, until the next check. This does not wait for a check in progress."""
+        """Mark the blob store as failing after a request to it failed, which stops claims until the next check.
+
+        This does not wait for a check in progress.
+        """
         with self._record_lock:
             self._record({WorkerCheck.BLOBS: error, **self.failures})
 
     def confirm_blob_outage(self, error: Unavailable) -> bool:
-        """Stop claiming after a failed request, and return whether the check of the blob store fails too."""
+        """Stop claims after a failed blob request, run the checks, and return whether the blob store still fails."""
         self.suspect_blobs(error)
         return WorkerCheck.BLOBS in self.check(spawn=WorkerCheck.SPAWN in self.failures)
 

@@ -1,4 +1,7 @@
-"""The pools of a session worker, which its supervisor changes while it runs."""
+"""Track the pools of a session worker, the local worker that runs the sessions of `oah exec`.
+
+Each such session has a pool of its own. The supervisor, which manages local workers, changes the list at run time.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from oah.core.model.fleet.duty import Duty
 
 
 class ServedPools:
-    """The pools that a session worker currently serves, which its supervisor can change.
+    """The pools that the worker for `oah exec` sessions currently serves. They can change while it runs.
 
     Written by one thread at a time. Each attribute is replaced, never modified.
 
@@ -25,7 +28,7 @@ class ServedPools:
         self._repositories: tuple[Path, ...] = ()
 
     def replace(self, duty: Duty, profiles: Sequence[str], withdrawn: Mapping[str, str]) -> None:
-        """Serve the duty's pools with the profiles that are not withdrawn."""
+        """Switch to the pools that the supervisor assigns in `duty`, with all `profiles` that are not `withdrawn`."""
         self._repositories = tuple(map(Path, duty.repositories))
         self.names = tuple(duty.pools)
         self.withdrawn = withdrawn

@@ -20,10 +20,12 @@ log = logging.getLogger(__name__)
 
 
 class SoleSession:
-    """Thread-safe stage of a single-use worker. `directory` must last exactly as long as the pod.
+    """The session and lifecycle stage of a single-use worker, which serves one session and is then replaced.
+
+    Thread-safe. The state is stored in `directory`, which must last exactly as long as the worker's pod.
 
     Attributes:
-        id: The session, or None while the worker is fresh.
+        id: The session, or None until the worker has taken one.
         attempt: The last attempt that this process has started.
         arrival: How the session came to this disk, once a turn has begun here.
     """
@@ -58,7 +60,10 @@ class SoleSession:
             self.use = pod_life.decide(self.use, pod_life.Leased()).use
 
     def record_arrival(self, arrival: pod_life.Arrival) -> None:
-        """Record that a turn begins on a disk of which SQL does not know yet. Raises OSError."""
+        """Record on disk that a turn begins here, while SQL does not yet locate the session's files on this disk.
+
+        Raises OSError.
+        """
         homes = {"previous": arrival.previous, "here": arrival.here}
         document = {name: home and home.to_dict() for name, home in homes.items()}
         write_atomic(self._arrival_record, json.dumps(document))

@@ -1,4 +1,4 @@
-"""Clean up after earlier incarnations of this worker before the first claim.
+"""Clean up after earlier processes of this worker, before it claims its first session.
 
 They are known to be dead, so recovery need not wait for their leases to expire.
 """

@@ -28,7 +28,8 @@ log = logging.getLogger(__name__)
 class UnsavedFiles:
     """The sessions whose last snapshot on this worker's disk has failed. Thread-safe; one pass runs at a time.
 
-    The first pass also takes over the sessions that earlier workers left unsaved at `place`.
+    The first pass also takes over the sessions that earlier workers left unsaved on this disk, whose storage ID is
+    `place`.
     """
 
     def __init__(
@@ -57,7 +58,7 @@ class UnsavedFiles:
         return bool(self._pending) or self._pass_lock.locked()
 
     def retry(self) -> None:
-        """Try each session once, unless the outage continues."""
+        """Retry each failed snapshot once, stopping early if the blob store or SQL is unavailable."""
         with self._pass_lock:
             try:
                 self._add_inherited()

@@ -1,8 +1,9 @@
 """Assemble the worker's components and manage its lifecycle.
 
 A worker moves from `starting` to `idle` or `busy`, and finally to `stopping`. Before the first claim, it kills the
-processes of earlier incarnations, delivers their spooled outcomes and recovers their runs. On shutdown it stops
-claiming, lets runs finish within the grace period and by default releases the rest without penalty.
+agents left by earlier workers with its name, writes the outcomes that those workers saved on disk to SQL, and recovers
+their runs. On shutdown it stops claiming, lets runs finish within the grace period and by default requeues the rest
+without counting a failure.
 
 Its main threads are these:
 
@@ -395,7 +396,7 @@ class Worker(ThreadComponent):
 
     @property
     def id(self) -> WorkerId:
-        """The ID of this incarnation."""
+        """The ID of this worker process. It changes with every restart."""
         return self._context.worker_id
 
     @property
@@ -475,7 +476,7 @@ class Worker(ThreadComponent):
             raise self._crash
 
     def follow_pools(self) -> None:
-        """Claim from a session worker's current pools, and release the sessions of its earlier ones."""
+        """Apply a change of `served_pools`: claim from the current pools, and release the sessions of removed pools."""
         self.slot_scaler.shares.set_lanes(self._context.all_lanes)
         self._claim_gate.on_lanes_changed()
         for loop in self._release_loops:

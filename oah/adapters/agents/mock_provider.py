@@ -10,7 +10,11 @@ from oah.core.dialogue.config.program import CheckTable
 
 
 def configure_mock_provider(profile: Profile, url: str, directory: Path, *, key: str = "dummy") -> dict[str, str]:
-    """Write the table's files to `directory` and return its variables. Raises InvalidRequest `invalid_profile`."""
+    """Write the configuration files that point a profile's program at the mock model server `url` into `directory`.
+
+    Returns the environment variables that the program needs. The files and variables come from the profile's `[check]`
+    table. Raises InvalidRequest `invalid_profile`.
+    """
     table = parse_table(CheckTable, profile.tables.get("check", {}), "check", profile.source)
 
     def expand(text: str) -> str:

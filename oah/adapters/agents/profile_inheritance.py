@@ -44,7 +44,7 @@ def inherit_keys(table: dict[str, Any]) -> dict[str, Any]:
 
 
 def inherit_tables(profile: Profile) -> Profile:
-    """Resolve all references to built-in profiles. Raises ValueError."""
+    """Add the settings of the built-in profiles that `signals.like` and `proxy.kinds_like` name. Raises ValueError."""
     return _inherit_provider_kinds(_inherit_signals(profile))
 
 

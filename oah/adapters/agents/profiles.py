@@ -1,4 +1,7 @@
-"""Load the built-in profiles and those in `agents.d/*.toml`, which replace built-in ones of the same name."""
+"""Load profiles, the TOML files that describe how to drive each agent program.
+
+A profile in `agents.d/*.toml` replaces the built-in profile of the same name.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +90,11 @@ def read_profile(path: Path) -> Profile:
 
 
 def describe_name_clash(profile: Profile, others: dict[str, Profile]) -> str | None:
-    """Return a warning if a file replaces a profile with a name other than its own, as a copied file does."""
+    """Return a warning if `profile` has the name of one of `others`, but its file is named differently.
+
+    This usually means that a user copied a profile's file and did not change the `name` in it. The copy then replaces
+    the original agent instead of adding a new one.
+    """
     stem = Path(profile.source).stem.lower()
     if profile.name == stem or profile.name not in others:
         return None

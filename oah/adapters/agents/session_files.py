@@ -1,8 +1,10 @@
-"""The only way in which a driver reaches its session's files.
+"""Give an agent's driver access to its session's files. Drivers reach those files in no other way.
 
-The worker creates the home and the scratch directory, so each is a `Tree`. Every other directory is the session's
-choice, so it is a `Place`. A profile names the program's records relative to the home, but the program resolves them
-from its own environment. `HOME`, an XDG variable or the program's own variable can therefore move them to a place.
+The worker creates the home and the scratch directory, so each is a `Tree`, which the worker accesses directly. Every
+other directory is the session's choice, so it is a `Place`, which a helper process accesses from within a sandbox.
+
+A profile names the program's records, such as transcripts, relative to the home, but the program resolves them from its
+own environment. `HOME`, an XDG variable or the program's own variable can therefore move them to a `Place`.
 """
 
 from __future__ import annotations
@@ -79,15 +81,17 @@ class SessionFiles:
         self._calls.close()  # An earlier sandbox lacks the new directories.
 
     def close(self) -> None:
-        """Remove the scratch directory, and end the process that reaches the places."""
+        """Remove the scratch directory, and end the helper process that accesses the directories the session chose."""
         self._calls.close()
         shutil.rmtree(self.scratch.root, ignore_errors=True)
 
     def locate_records(self, pattern: str, root: tuple[str, str]) -> tuple[Directory, str]:
-        """Return the directory in which to look for a profile's path pattern, and the pattern below that directory.
+        """Return the directory in which to search for a program's records, and `pattern` relative to that directory.
 
-        `root` has the program's own variable, which comes first, and the directory that it moves. Records in the
-        session's home are next, because a profile can direct its program there with `{home}`.
+        `pattern` is relative to the home, but environment variables can move the records. `root` names the program's
+        own variable and the subdirectory of the home that it replaces. That variable takes precedence. Records found in
+        the session's home are next, because a profile can direct its program there with `{home}`. The XDG variables and
+        `HOME` come last.
         """
         variable, default = root
         if os.path.isabs(chosen := self.spec.env.get(variable, "")) and pattern.startswith(f"{default}/"):

@@ -1,4 +1,7 @@
-"""Interface to a process's cached dispatch epoch."""
+"""Interface to a process's cached epoch ID.
+
+An *epoch* is one generation of the data in Redis. A loss of that data starts a new epoch.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,10 @@ from oah.ports.broker.protocol import BrokerEpochs
 
 
 class EpochSource(Protocol):
-    """Caches the current epoch ID and reloads it from SQL when Redis reports a mismatch."""
+    """Caches the ID of the epoch, the current generation of the data in Redis.
+
+    The ID is reloaded from SQL when Redis reports a mismatch.
+    """
 
     def current(self) -> EpochId:
         """Return the epoch ID for broker calls. Raises Unavailable if none is cached and SQL is unavailable."""

@@ -14,7 +14,10 @@ from oah.core.model.runs.run import ReadyClass
 
 @dataclass(frozen=True, slots=True)
 class PeerOffer:
-    """Another worker's offer. `version` changes whenever that worker publishes it, even without a change."""
+    """Another worker's offer, which states its load and how many more runs it would accept.
+
+    `version` changes whenever that worker publishes the offer, even without a change.
+    """
 
     offer: Offer
     version: int
@@ -40,8 +43,9 @@ class WorkerOffers(Protocol):
     def exchange_offer(
         self, pool: str, offer: Offer, picks: Sequence[tuple[Lane, ReadyClass]] = (), *, ttl: timedelta
     ) -> Demand:
-        """Publish an offer for `ttl`, and return the demand for `picks`.
+        """Publish a worker's load and free capacity for `ttl`, and return the ready work and the other workers' offers.
 
-        An offer without room is withdrawn instead, unless its worker is making room for a large agent.
+        `picks` lists the queues whose ready sessions are counted. An offer with no free capacity is withdrawn instead,
+        unless its worker is freeing slots for a large agent.
         """
         ...

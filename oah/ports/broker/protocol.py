@@ -1,5 +1,8 @@
 """Interface to the broker (Redis), which dispatches sessions, tracks leases and wakes workers.
 
+An *epoch* is one generation of the data in Redis, and a loss of that data starts a new one. `oah.ports.broker.types`
+defines lanes, classes and placements.
+
 SQL is the source of truth. Dispatch calls pass the caller's current epoch; if the broker's differs, they raise
 `EpochMismatch` and write nothing. Each batch takes one round trip and returns results in input order. Adapters never
 retry a call.
@@ -136,9 +139,10 @@ class BrokerDispatch(Protocol):
     def enqueue(
         self, epoch: EpochId, requests: Sequence[EnqueueRequest], *, fail_fast: bool = False
     ) -> list[PlacementResult]:
-        """Enqueue runs and return the placement of each session.
+        """Enqueue runs and return the resulting state of each run's session.
 
-        Set `fail_fast` on a request path to give up after `submit_timeout`. The relay enqueues any missed runs.
+        Set `fail_fast` on a request path to give up after `submit_timeout`. A background task, the relay, later
+        enqueues any committed runs that did not reach Redis.
         """
         ...
 
@@ -180,12 +184,18 @@ class BrokerDispatch(Protocol):
     def recover(self, epoch: EpochId, sessions: Sequence[RecoverRequest]) -> list[FreeResult]: ...
     def cancel(self, epoch: EpochId, sessions: Sequence[SessionId]) -> list[Placement]: ...
     def remove_due(self, epoch: EpochId, runs: Sequence[RunId]) -> None:
-        """Remove `due` entries for runs that SQL no longer defers, such as cancelled or already promoted runs."""
+        """Remove runs from `due`, the sorted set of delayed runs.
+
+        Use it for runs that SQL no longer delays, such as those that were cancelled or have already become ready.
+        """
         ...
 
     def tick(self, epoch: EpochId, *, limit: int) -> TickReply: ...
     def pop_run_hints(self, epoch: EpochId, heads: Sequence[SessionId]) -> None:
-        """Pop the first entry of each session's hint list after a run starts. May be batched with other calls."""
+        """Pop the first entry of each session's advisory list of queued runs, after a run starts.
+
+        May be batched with other calls.
+        """
         ...
 
     def get_leases(self, epoch: EpochId, sessions: Sequence[SessionId]) -> list[LeaseView]:
@@ -213,7 +223,7 @@ class BrokerDispatch(Protocol):
 
 
 class BrokerEpochs(Protocol):
-    """Operations on the broker's epoch key."""
+    """Operations on the key that stores the epoch: the ID and state of the current generation of the data in Redis."""
 
     def read_epoch(self) -> EpochView: ...
     def mint(self, new: EpochId, *, seen: EpochId | None) -> bool:
@@ -243,11 +253,11 @@ class BrokerNotifications(Protocol):
         ...
 
     def wake(self, lanes: Iterable[Lane]) -> None:
-        """Push one wake token onto each lane's bounded list."""
+        """Wake a waiting worker for each lane, by pushing one token onto the bounded list on which `wait` blocks."""
         ...
 
     def publish_event_hints(self, hints: Sequence[tuple[SessionId, int]]) -> None:
-        """Publish (session, last event number) hints to event tailers, best effort."""
+        """Notify the readers of event streams of new events, as (session, last event number) pairs. Best effort."""
         ...
 
     def receive_event_hints(self, *, timeout: timedelta) -> list[tuple[SessionId, int]]:
@@ -325,7 +335,10 @@ class Broker(BrokerDispatch, BrokerEpochs, BrokerNotifications, WorkerRegistry, 
         ...
 
     def reserve(self, deployment: str, *, held: timedelta, ttl: timedelta) -> str:
-        """Reserve the key prefix and return its holder. The deployment that has `held` it for longer wins."""
+        """Reserve the Redis key prefix for an OAH deployment for `ttl`, and return the deployment that then has it.
+
+        `held` is how long the caller has used the prefix. Of two deployments, the one that has used it longer wins.
+        """
         ...
 
     def reserved_by(self) -> str | None:

@@ -1,4 +1,7 @@
-"""Interface for inspecting and repairing the broker's ready sets. Claims do not use it."""
+"""Interface for inspecting and repairing ready sets, the sorted sets of sessions that wait for a worker.
+
+Claims do not use this interface.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ class EntryConsistency(StrEnum):
 
 @dataclass(frozen=True, slots=True, order=True)
 class ReadySet:
-    """Identifies a ready set.
+    """Identifies a ready set: a Redis sorted set of sessions that wait for a worker.
 
     Claims read the per-workspace sets. `ALL_WORKSPACES` selects the combined set, which is ordered by age and used for
     statistics.

@@ -1,4 +1,12 @@
-"""Request and result types for broker calls. Times are durations, so clocks need not agree."""
+"""Request and result types for broker calls. Times are durations, so clocks need not agree.
+
+The broker queues sessions, each of which executes its runs one at a time. A *lane* is the queue for one worker pool and
+agent profile, and a *class* is a level of urgency within a lane.
+
+A session's *placement* is its state in the broker: idle, ready to be claimed, leased, parked or held. A *parked*
+session stays with a worker that keeps its agent alive without using a slot. A *held* session may not start runs, for
+example during a retry backoff.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +24,7 @@ from oah.core.model.sessions.session import HoldReason, Placement
 
 @record
 class EnqueueRequest:
-    """An eligible or delayed run to enqueue."""
+    """Request to enqueue a run, either now or after the delay `due_in`."""
 
     session_id: SessionId
     run_id: RunId
@@ -29,7 +37,7 @@ class EnqueueRequest:
 
 @dataclass(frozen=True, slots=True)
 class EnsureRequest:
-    """Request to ensure that the broker knows about a session with an eligible run in SQL."""
+    """Request to queue a session that has a run ready to start in SQL, in case the broker does not know that."""
 
     session_id: SessionId
     lane: Lane
@@ -38,16 +46,22 @@ class EnsureRequest:
     score: float | None = None
     """Position in the ready set, or None to append. Rehydration passes scores ordered by age."""
     runs: tuple[RunId, ...] | None = None
-    """If given, replaces the session's hint list. Used by reconciliation."""
+    """If given, replaces the session's advisory list of queued runs in Redis. Used to repair Redis from SQL."""
     promoted: tuple[RunId, ...] = ()
-    """Runs to remove from `due` because SQL no longer defers them. Expired holds are removed automatically."""
+    """Runs to remove from `due`, the sorted set of delayed runs, because SQL no longer delays them.
+
+    Expired holds are removed automatically.
+    """
     priority: int = 0
     """Priority of the first eligible run. Higher values go first within a class and workspace."""
 
 
 @record
 class PlacementResult:
-    """A session's placement after a call. `owner` is the worker to notify if a parked session has new work."""
+    """A session's state in the broker after a call, such as ready or leased.
+
+    `owner` is the worker to notify if the session has new work and is parked, meaning that this worker keeps its agent.
+    """
 
     place: Placement
     owner: WorkerId | None = None
@@ -55,7 +69,7 @@ class PlacementResult:
 
 @dataclass(frozen=True, slots=True)
 class HoldRequest:
-    """Request to hold an idle or ready session. If `until_in` is None, the hold does not expire."""
+    """Request to keep an idle or ready session from being claimed for `until_in`, or indefinitely if that is None."""
 
     session_id: SessionId
     reasons: tuple[HoldReason, ...]
@@ -75,7 +89,7 @@ class ClaimRequest:
     want: int
     order: tuple[tuple[Lane, ReadyClass], ...]
     suspect_place: bool = True
-    """Whether the worker can accept a suspect session. It holds at most one."""
+    """Whether the worker can accept a suspect session, whose next run may crash it. It holds at most one."""
     resumes_only: bool = False
     """Among the worker's parked sessions, claim only those with pending work in class `resume`."""
     avoided: tuple[tuple[Lane, WorkspaceId], ...] = ()
@@ -86,7 +100,10 @@ class ClaimRequest:
 
 @record
 class ClaimedSession:
-    """A claimed session. If it was `parked` on this worker, it keeps its existing token."""
+    """A session that a worker has claimed, with the token of its lease.
+
+    `parked` means that the worker already owned the session to keep its agent alive. The token is then unchanged.
+    """
 
     session_id: SessionId
     token: ClaimToken
@@ -127,8 +144,8 @@ class RenewReply:
     """Result of renewing a worker's leases, with `states` in lease-table order.
 
     `returned` lists sessions from earlier claims that the worker owned but did not list; they are ready again.
-    `unknown_sessions` lists the parked ones. These stay parked until the worker restores them or passes them as
-    `agentless` in its next renewal.
+    `unknown_sessions` has the unlisted sessions that are parked. These stay parked until the worker restores them or
+    passes them as `agentless` in its next renewal.
     """
 
     states: tuple[RenewalStatus, ...]
@@ -163,7 +180,10 @@ class TargetPlacement(StrEnum):
 
 @record
 class FreeRequest:
-    """Request to free a session after its run has settled. Runs enqueued during the lease remain pending."""
+    """Request to move a leased session to the state `target`, after its run's outcome has been recorded.
+
+    Runs enqueued during the lease remain pending.
+    """
 
     session_id: SessionId
     token: ClaimToken
@@ -224,7 +244,7 @@ class UnbindRequest:
 
 @dataclass(frozen=True, slots=True)
 class BoundSession:
-    """A ready session whose host, `lane.host`, is due for an availability check."""
+    """A ready session that is queued only for the host `lane.host`, whose availability is now due to be checked."""
 
     session_id: SessionId
     lane: Lane
@@ -243,9 +263,10 @@ class ExpiredLease:
 
 @dataclass(frozen=True, slots=True)
 class RecoverRequest:
-    """Request to make a dead owner's session ready at its previous score, held or idle.
+    """Request to take a session from its dead worker, and make it ready, held or idle.
 
-    It also applies to an idle session, for example after a Redis flush, so it includes the lane and workspace.
+    A ready session regains its previous position in the queue. The request also applies to an idle session, for example
+    after a Redis flush, so it includes the lane and workspace.
     """
 
     session_id: SessionId
@@ -261,7 +282,11 @@ class RecoverRequest:
 
 @dataclass(frozen=True, slots=True)
 class DueEntry:
-    """A delayed run that is now due. It stays in `due` until `ensure` or `remove_due` removes it."""
+    """A delayed run whose start time has arrived, as reported by the broker's `tick`.
+
+    Redis keeps delayed runs in the sorted set `due`, scored by start time. `tick` only reads that set, so it reports
+    the run again until a call such as `ensure` or `remove_due` removes the entry.
+    """
 
     run_id: RunId
     session_id: SessionId
@@ -269,7 +294,10 @@ class DueEntry:
 
 @dataclass(frozen=True, slots=True)
 class TickReply:
-    """Due runs and expired holds. Promotion updates them in SQL and then calls `ensure`."""
+    """Result of `tick`, the broker's periodic poll for delayed runs that are due and session holds that have expired.
+
+    The caller updates those runs and sessions in SQL, and then calls `ensure` to queue the sessions.
+    """
 
     due: tuple[DueEntry, ...]
     holds_ended: tuple[SessionId, ...]
@@ -289,7 +317,10 @@ class WorkspaceLimit:
 
 @dataclass(frozen=True, slots=True)
 class GroupCap:
-    """Maximum number of a group's sessions that may hold a slot; 0 pauses it. Workspaces use `WorkspaceLimit`."""
+    """A concurrency limit for a group of sessions: those of one profile or pool, or all of them.
+
+    At most `limit` of the sessions may hold a worker slot, and 0 pauses the group. Workspaces use `WorkspaceLimit`.
+    """
 
     group: Group
     limit: int
@@ -309,7 +340,7 @@ class LeaseView:
 
 
 class WakeKind(StrEnum):
-    """Why ``wait`` returned."""
+    """Why the broker's `wait` returned: a queue may have work (`WORK`), or the worker is asked to poll (`LOOK`)."""
 
     WORK = "work"
     LOOK = "look"

@@ -1,1 +1,1 @@
-"""The driver for programs that exchange JSON messages: over ACP, or over a protocol of their own."""
+"""The driver for programs that exchange JSON messages, over the Agent Client Protocol (ACP) or their own protocol."""

@@ -53,14 +53,17 @@ from oah.ports.terminal import ExitCause
 _SLASH_COMMAND = re.compile(r"\s*(/[\w:-]+)(?:\s|\Z)")
 _COMMAND_NOT_FOUND = 127
 _INTERRUPT_SECONDS = 10
-"""Time in which a program must end a stray turn before it is killed."""
+"""Time in which a program must end a turn that it started without a prompt, before it is killed."""
 _MAX_WARNINGS = 10
 _STDERR_BYTES = 2_000
 _STEP_OUTCOMES = {TurnStatus.COMPLETED: StepOutcome.COMPLETED, TurnStatus.FAILED: StepOutcome.FAILED}
 
 
 class ProtocolAgent(CodingAgent):
-    """Agent for profiles of kind `acp`. Its terminal shows the program's standard error and a log of each turn."""
+    """Drives an agent program through JSON messages on pipes, for profiles of kind `acp`.
+
+    Its terminal shows the program's standard error and a log of each turn.
+    """
 
     def __init__(self, spec: AgentSpec, profile: Profile, context: DriverContext, connect: Connect) -> None:
         # Cancelling and quitting go through the protocol, so no keys are typed.
@@ -161,7 +164,10 @@ class ProtocolAgent(CodingAgent):
         return Handshake(self._client, self._rules, lambda call: self._await_startup(call, deadline))
 
     def _build_config(self) -> dict[str, Any]:
-        """Return the options' configuration. It extends the profile's, and any in the variable `config_env`."""
+        """Return the program's configuration, merged from three sources of which the later ones take precedence.
+
+        They are the profile, the JSON in the environment variable that `config_env` names, and the session's options.
+        """
         name = self._rules.config_env
         try:
             own = dict(json.loads(self.spec.env.get(name) or self.profile.env.get(name) or "{}"))
@@ -260,7 +266,7 @@ class ProtocolAgent(CodingAgent):
             self._skip_messages(SLICE_SECONDS)
 
     def measure_usage(self, log: TurnLog, response: Json | None = None) -> Usage:
-        """Return the usage since the previous call, from the protocol or from the log."""
+        """Return the token usage and cost since the previous call, from the program's messages or from its log."""
         return self.price_usage(self._meter.take(response or {}, log.usage), log)
 
     # Turns

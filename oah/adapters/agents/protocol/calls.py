@@ -1,4 +1,4 @@
-"""Identify the call that a permission request is about, so that another process can recognize it."""
+"""Identify the tool call that a permission request is about, so that another process can recognize the same call."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ class CallDigests:
         self._logs = LogFiles(files, rules.transcript_root)
 
     def __call__(self, prompt: PermissionPrompt) -> str:
-        """Return the call's digest, or an empty text if it is unknown so far.
+        """Return the tool call's digest, or an empty string if it is not known yet.
 
-        A command whose directory cannot be determined has no digest, so a woken run asks about it again.
+        A command whose directory cannot be determined has no digest. If the run continues in a new process after the
+        user's approval, it therefore asks about that command again.
         """
         if not prompt.is_command:
             return prompt.digest("")

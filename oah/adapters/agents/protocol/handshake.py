@@ -17,7 +17,13 @@ from oah.ports.agent import RESUME_REFUSED, AgentKind, AgentSpec, ResumeInfo
 
 
 class Handshake:
-    """Opens a session. `wait` returns the response to a call, or raises if the program exits or takes too long."""
+    """Sends the requests that make a newly started agent program ready for its first prompt.
+
+    It checks the protocol version, authenticates if the profile asks for that, resumes or starts a conversation, and
+    selects the permission mode. After `run`, `capabilities` and `version` describe the program.
+
+    `wait` blocks until a request has its response and returns it, or raises if the program exits or takes too long.
+    """
 
     def __init__(self, client: Client, rules: ProtocolRules, wait: Callable[[Call], Json | RpcError]) -> None:
         self.capabilities: Json = {}
@@ -27,7 +33,10 @@ class Handshake:
         self._wait = wait
 
     def run(self, spec: AgentSpec, launch: Launch) -> ResumeInfo:
-        """Open the session. Raises AgentError `agent_not_ready`, `provider_*` or `resume_refused`."""
+        """Perform the handshake, and return whether the conversation was resumed or is new.
+
+        Raises AgentError `agent_not_ready`, `option_unsupported`, `provider_*` or `resume_refused`.
+        """
         info = self._require(self._client.initialize(subagents=self._rules.subagents), "initialize")
         if (version := info.get("protocolVersion")) != PROTOCOL_VERSION:
             raise AgentError(f"unsupported ACP version {version}: expected {PROTOCOL_VERSION}", code="agent_not_ready")
@@ -47,7 +56,7 @@ class Handshake:
         return opening
 
     def select_mode(self, mode: str) -> None:
-        """Select the open session's mode. Raises AgentError `agent_not_ready`."""
+        """Switch the program to a permission mode, such as plan mode. Raises AgentError `agent_not_ready`."""
         self._require(self._client.set_mode(mode), f"select mode {mode!r}")
 
     def _build_settings(self, spec: AgentSpec, launch: Launch) -> Json:

@@ -1,4 +1,7 @@
-"""The interface of a client. It has the terms of ACP, into which a client for another protocol translates."""
+"""The interface of a client that exchanges messages with an agent program.
+
+It follows the Agent Client Protocol (ACP). A client for another protocol translates to and from ACP's messages.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,10 @@ class PendingResponse(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class UserRequest:
-    """A request for a permission or, if `options` is None, a form. Answer it with `Client.answer`."""
+    """The program's request that a user grant a permission or, if `options` is None, fill in a form.
+
+    Answer it with `Client.answer`.
+    """
 
     params: Json
     options: tuple[PermissionOption, ...] | None
@@ -88,7 +94,10 @@ class Client(Protocol):
         """
 
     def has_other_calls(self, call_id: str) -> bool:
-        """Return whether a request or news of another call awaits the next `poll`, or the connection is unusable."""
+        """Return whether the unread messages have a user request, or the start of a tool call other than `call_id`.
+
+        The messages stay queued for the next `poll`. Also returns True if the connection is unusable.
+        """
 
     def fileno(self) -> int:
         """Return the descriptor that becomes readable when the program has written."""
@@ -99,7 +108,10 @@ class Client(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Connected:
-    """A client, and what its program needs. `omitted` has prefixes of the profile's arguments to leave out."""
+    """A new client, with the extra arguments and environment variables that its program must be started with.
+
+    `omitted` has prefixes of the profile's arguments to leave out.
+    """
 
     client: Client
     arguments: tuple[str, ...] = ()

@@ -1,4 +1,7 @@
-"""Keep a session's plan mode in its home, so that the mode moves between workers with the conversation."""
+"""Track whether an agent is in plan mode, in which it proposes a plan before it may edit files.
+
+The state is kept in the session's home, so that it moves between workers with the conversation.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,10 @@ class SessionMode:
         self._is_planning = False
 
     def restore(self, configured: str) -> str:
-        """Return the mode for a new process, given that of the session's level. May raise Unavailable."""
+        """Load the stored planning state, and return the mode in which a new process starts. May raise Unavailable.
+
+        `configured` is the profile's mode for the session's permission level.
+        """
         if not self._plan_mode:
             return configured
         self._latest = self._read()
@@ -58,7 +64,7 @@ class SessionMode:
         return self._level == "plan" and self._is_planning and get_text(call, "kind") == "edit"
 
     def observe(self, update: Json) -> None:
-        """Follow a session update."""
+        """Record the program's new mode if this update message announces one."""
         if get_text(update, "sessionUpdate") == "current_mode_update":
             self.confirm(get_text(update, "currentModeId"))
 

@@ -22,7 +22,11 @@ AWAITING_RESPONSE = 0
 
 
 class BusTables(NamedTuple):
-    """The tables that every participant needs."""
+    """The tables that OAH and each application on the event bus keep in their own databases.
+
+    `outbox` holds the messages to publish, and `inbox` the messages received. `identity` holds one random value: part
+    of the bus address in an application's database, and the signing secret in OAH's.
+    """
 
     outbox: Table
     inbox: Table
@@ -30,7 +34,7 @@ class BusTables(NamedTuple):
 
 
 def define_bus_tables(metadata: MetaData, prefix: str) -> BusTables:
-    """Add the tables to `metadata`."""
+    """Add the event bus tables `<prefix>_outbox`, `<prefix>_inbox` and `<prefix>_identity` to `metadata`."""
     outbox = _define_message_table(
         metadata, f"{prefix}_outbox", Column("stream", Text, nullable=False), Column("generation", Text)
     )

@@ -1,4 +1,4 @@
-"""Tables for named changes."""
+"""Tables for changes. A *change* runs one prompt or script in many repositories, under one name."""
 
 from __future__ import annotations
 

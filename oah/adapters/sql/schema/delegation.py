@@ -1,4 +1,7 @@
-"""Tables for leads and their children. Their rows go with their session or run, also if an older release deletes it."""
+"""Tables for delegation, in which one session (the lead) gives tasks to child sessions.
+
+Foreign keys delete each row with its session or run, even if an older release performs that deletion.
+"""
 
 from __future__ import annotations
 

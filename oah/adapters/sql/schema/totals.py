@@ -1,4 +1,7 @@
-"""Tables for the totals that the leader exports. See `oah/adapters/sql/monitoring/totals.py`."""
+"""Tables for the running totals of runs and usage that the elected controller exports as metrics.
+
+See `oah/adapters/sql/monitoring/totals.py`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tables for watched repositories and their threads."""
+"""Tables for watches, which poll a repository's server for requests, reviews and failed checks.
+
+A *thread* is a watch's record of one issue or pull request.
+"""
 
 from __future__ import annotations
 
