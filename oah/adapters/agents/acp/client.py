@@ -163,7 +163,6 @@ class AcpClient:
             return received
 
     def has_other_calls(self, call_id: str) -> bool:
-        """Return whether a request or news of another call awaits the next `poll`, or the connection is unusable."""
         with self._lock:
             if self._disconnected:
                 return True
