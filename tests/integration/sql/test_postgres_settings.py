@@ -41,6 +41,13 @@ def test_url_options_set_timeouts_and_a_schema_beside_another_application(postgr
         assert store.server_info()["statement_timeout"] == "45s"
 
 
+def test_missing_schema_is_reported_with_its_fix(postgres_server):
+    url = postgres_server.url(postgres_server.create(template="template0"))
+    with closing(open_store(f"{url}&options=-csearch_path%3Doah")) as store, pytest.raises(Broken) as error:
+        store.migrate()
+    assert "CREATE SCHEMA" in error.value.hint
+
+
 def test_silent_pooled_connection_is_replaced(postgres_url):
     with closing(open_store(postgres_url)) as store:
         with store._database.read() as connection:

@@ -47,8 +47,6 @@ def _from_postgres(error: BaseException) -> OahError:
     message = f"PostgreSQL: {type(error).__name__}: {error}".strip()
     if isinstance(error, psycopg.errors.UndefinedTable | psycopg.errors.UndefinedColumn):
         return Unavailable(f"{NOT_MIGRATED}: {message}", code="not_migrated", hint=MIGRATE_HINT)
-    if isinstance(error, psycopg.errors.DuplicateTable):
-        return Broken(message, hint="give OAH its own schema: add ?options=-csearch_path%3Doah to the database URL")
     if (
         isinstance(error, psycopg.DataError | psycopg.errors.ProgramLimitExceeded)
         or "number of parameters must be between" in message
@@ -60,8 +58,17 @@ def _from_postgres(error: BaseException) -> OahError:
         return Unavailable(message)
     if isinstance(error, psycopg.errors.FeatureNotSupported) and "cached plan" in message:
         return Unavailable(message)  # the schema changed under a prepared statement
-    is_denied = isinstance(error, psycopg.errors.InsufficientPrivilege)
-    return Broken(message, hint="OAH's role must own its database or schema, and its tables" if is_denied else None)
+    hints: dict[type[BaseException], str] = {
+        psycopg.errors.DuplicateTable: (
+            "give OAH its own schema: run `CREATE SCHEMA oah`, and add ?options=-csearch_path%3Doah to the database URL"
+        ),
+        psycopg.errors.InvalidSchemaName: (
+            "search_path names no schema that OAH's role may use: create it with `CREATE SCHEMA`. "
+            "If pg_dump or pg_restore ran through a pooler, restart the pooler"
+        ),
+        psycopg.errors.InsufficientPrivilege: "OAH's role must own its database or schema, and its tables",
+    }
+    return Broken(message, hint=hints.get(type(error)))
 
 
 def _from_sqlite(error: sqlite3.Error) -> OahError:
