@@ -3,7 +3,7 @@
 import helm_python
 import pytest
 
-from tests.support.checks.manifests import CHART, TREES, build, by_name, containers, render, settings
+from tests.support.checks.manifests import CHART, TREES, build, by_name, containers, notes, render, settings
 
 SECRET = {"secret": {"existing": "oah"}}
 DIGEST = "sha256:" + "a" * 64
@@ -20,6 +20,14 @@ def test_pool_image_inherits_a_digest_only_for_the_same_image():
         "default": f"oah@{DIGEST}",
         "4090": "gpu:v2",
     }
+
+
+@pytest.mark.parametrize(
+    ("kind", "length", "warns"), [("StatefulSet", 52, False), ("StatefulSet", 53, True), ("Deployment", 53, False)]
+)
+def test_pool_name_that_is_too_long_for_its_pods_gets_a_warning(kind, length, warns):
+    values = {"fullnameOverride": "a" * (length - len("-worker-default")), "worker": {"kind": kind}}
+    assert ("more than 52 characters" in notes(SECRET | values)) is warns
 
 
 def test_single_sign_on_configures_the_api_and_the_links():

@@ -3,6 +3,7 @@
 # `env` maps a name to a value or to {valueFrom: …}. An init container with `restartPolicy: Always` is a sidecar.
 
 nameOverride: ""
+# A pool's StatefulSet is named FULLNAME-worker-POOL, which must not exceed 52 characters.
 fullnameOverride: ""
 
 image:
