@@ -20,15 +20,16 @@ NEWEST_PYTHON = [each.split()[-1] for each in PROJECT["classifiers"] if "Python 
 
 # The demo does not load every adapter, and some libraries fail only when they are called.
 SMOKE_TEST = """
-import importlib, pkgutil, sys, oah
+import importlib, pathlib, pkgutil, sys, oah
 assert oah.__file__.startswith(sys.prefix), oah.__file__
 for module in pkgutil.walk_packages(oah.__path__, "oah."):
     if not module.name.endswith(("__main__", "migrations.env")) and not module.name.startswith("oah.testing."):
         importlib.import_module(module.name)
 
-from oah.adapters.embedded.memory import start_memory
+from oah.adapters.embedded.open import open_server
 from oah.adapters.redis.factory import open_broker
-assert open_broker("memory://", server=start_memory()).mint("first", seen=None)
+server = open_server("memory://", data_dir=pathlib.Path.cwd() / "smoke")
+assert open_broker("memory://", server=server).mint("first", seen=None)
 """
 
 
