@@ -134,6 +134,11 @@ class SiteWorker:
         self.process.start()
         assert ready.wait(60), self.process.failure
 
+    @property
+    def has_left(self):
+        """Whether the test has stopped or drained the worker."""
+        return self._stopping.is_set() or "the worker is draining" in self.process.unready_reasons()
+
     def skip(self, seconds):
         self.clock.skipped += seconds
         self.notify()
@@ -253,6 +258,9 @@ class Site(ExitStack):
 
     def start_worker(self, disk=None, **options):
         """Start a worker, on an empty disk unless one is named, and make it the current one."""
+        if self.session and self.worker and self.worker.has_left and disk is None:
+            # No leader runs here, so the session would wait about five seconds for its earlier host.
+            self.store.conversations.end_preferences([self.session])
         self.worker = SiteWorker(self, disk or next(self._disks), **options)
         self.callback(self.worker.close)
         return self.worker
