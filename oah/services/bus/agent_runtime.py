@@ -48,7 +48,11 @@ MAX_SCAN_PAUSE_SECONDS = 1.0
 
 @dataclass(slots=True, kw_only=True)
 class AgentRuntime:
-    """The built-in runtime. It queries for ended runs, so workers and runs outside the bus do no extra work."""
+    """Serves event bus requests by submitting a run for each request and responding with the run's result.
+
+    A *runtime* is a bus participant that executes requests. This runtime is built into OAH and serves the agent
+    profiles. It polls SQL for ended runs, so the bus causes no extra work for workers or for other runs.
+    """
 
     store: Store
     inbox: Inbox
@@ -117,7 +121,11 @@ class AgentRuntime:
     def _prepare_runs(
         self, requests: Sequence[InboxMessage]
     ) -> tuple[list[tuple[InboxMessage, NewRun]], list[Completion]]:
-        """Return the runs of valid requests and the answers to the others. Only a valid request opens a session."""
+        """Return an unsaved run for each valid request, and a rejection for each invalid request.
+
+        Requests with the same workspace, agent and `route` share a session. If that session does not exist, it is
+        created here, but only for a valid request.
+        """
         session_ids = self.store.bus.find_sessions({_route_key(request) for request in requests})
         proposed: dict[RouteKey, Session] = {}
         valid, runs, rejections = [], [], []
@@ -145,7 +153,7 @@ class AgentRuntime:
         return runs, rejections
 
     def _find_conflict(self, envelope: Envelope, requested: Session, session_id: SessionId) -> Conflict | None:
-        """Return an error if the route's session would execute the request with other settings than it names."""
+        """Return a `Conflict` if the route's existing session differs in a setting that the request specifies."""
         if requested.id == session_id or not envelope.session:
             return None
         wanted, actual = _settings(requested), _settings(self.store.sessions.get_session(session_id, None))
@@ -220,7 +228,7 @@ class AgentRuntime:
 
 
 def _settings(session: Session) -> dict[str, object]:
-    """Return the fields that affect execution, unlike the title, labels and metadata."""
+    """Return the session fields that affect execution. The title, labels and metadata are left out."""
     columns = {name: getattr(session, name) for name in ("cwd", "worktree", "env", "wake")}
     return {**session.options, **columns, "repository": session.repository, "pool": session.lane.pool}
 

@@ -14,7 +14,10 @@ from oah.services.access.api_keys import require_valid
 
 
 class BatchAuthorizer:
-    """Caches keys and workspaces for one batch, so a revocation takes effect with the next batch."""
+    """Checks the signatures and workspaces of one batch of bus messages.
+
+    API keys and workspaces are cached for the batch, so a key's revocation takes effect with the next batch.
+    """
 
     def __init__(self, bus: BusStore, access: AccessStore, clock: Clock, *, require_keys: bool) -> None:
         self._bus = bus

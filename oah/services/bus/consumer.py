@@ -26,7 +26,10 @@ class Delivery(NamedTuple):
     frame: Frame
 
     def as_poison(self, error: OahError, workspace: str = "") -> Arrival:
-        """Reject the frame without trusting its ids."""
+        """Build the inbox record that rejects this frame as untrusted.
+
+        The inbox identifies such a frame by its bytes, so that forged IDs cannot suppress a genuine message.
+        """
         return Arrival(
             self.data, self.position, self.frame.envelope, InboxState.REJECTED, workspace, error, poison=True
         )
@@ -38,7 +41,10 @@ class Delivery(NamedTuple):
 
 
 def drop_overtaking(inbox: Inbox, deliveries: Sequence[Delivery]) -> list[Delivery]:
-    """Leave out requests whose predecessor was lost, as after a restore. The caller sends both again, in order."""
+    """Return the deliveries without the requests whose predecessor, named in `after`, has not been received.
+
+    A predecessor can be lost when the database is restored. The sender then repeats both requests in order.
+    """
     envelopes = [delivery.frame.envelope for delivery in deliveries]
     known = set(inbox.find_targets({each.after for each in envelopes if each.after}))
     kept = []

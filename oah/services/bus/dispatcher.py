@@ -1,10 +1,11 @@
-"""Publish an outbox to the broker, and publish again what the broker has lost.
+"""Publish an outbox's messages to the broker, and republish the messages that the broker has lost.
 
-A batch is leased on the database's clock, and only the holder of the latest token can record its result.
+A dispatcher leases a batch of messages, using the database's clock. Only the holder of the latest lease token can
+record the batch's result.
 
-A stream's generation changes when the stream is recreated, or when the broker restarts or fails over. A sender keeps
-every ACKED message until it has seen the stream consumed past it. If the generation changes first, it sends those
-messages again, ahead of newer ones.
+A stream's *generation* changes when the stream is recreated, or when the broker restarts or fails over. A message is
+ACKED once the broker has accepted it. The sender keeps that message until the stream's consumer has read past it. If
+the generation changes first, the sender publishes the kept messages again, ahead of newer ones.
 """
 
 from __future__ import annotations
@@ -30,7 +31,10 @@ OUTAGE_PAUSE = timedelta(seconds=1)
 
 @dataclass(frozen=True, slots=True)
 class DispatchRules:
-    """`delay` maps the number of failed attempts to the pause before the next one."""
+    """The lease duration and the retry policy for publishing a batch.
+
+    `delay` maps the number of failed attempts to the pause before the next attempt.
+    """
 
     lease: timedelta
     max_retries: int
@@ -66,7 +70,11 @@ class Dispatcher:
         self._unconfirmed = False
 
     def step(self) -> timedelta:
-        """Confirm and send. Raises Unavailable if the database is."""
+        """Publish one batch to each stream that has pending messages, and return the pause before the next step.
+
+        At most once per `CONFIRM_INTERVAL_SECONDS`, the step first checks whether published messages were consumed or
+        lost. Raises `Unavailable` if the database cannot be reached.
+        """
         if self._clock.monotonic() >= self._confirm_at:
             self._confirm()
             self._confirm_at = self._clock.monotonic() + CONFIRM_INTERVAL_SECONDS

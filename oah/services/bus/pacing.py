@@ -6,8 +6,14 @@ from datetime import timedelta
 
 PROGRESSED = timedelta(0)
 WAITING = timedelta(milliseconds=250)
-"""Work can become ready without a notification: a retry falls due, a run ends or a transaction commits."""
+"""The pause while work can become ready without a notification.
+
+For example, a retry falls due, a run ends or a transaction commits.
+"""
 WATCHING = timedelta(seconds=2)
-"""Messages are with the broker or with another participant."""
+"""The pause while sent messages are waiting in the broker or being handled by another participant."""
 IDLE = timedelta(seconds=30)
-"""Nothing is open. A step only finds redriven messages and the work of a relay that has died."""
+"""The pause while no message is unfinished.
+
+The next step can only find redriven dead letters, or messages left by a relay that has died.
+"""

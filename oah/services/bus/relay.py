@@ -1,11 +1,15 @@
-"""Check first-hop messages and decide their second hop.
+"""Validate bus messages and forward them to their receivers.
 
-A message is identified by its workspace, correlation id and kind. The relay stores it as RECEIVED in the transaction
-that adds its second hop to the outbox, and acknowledges the broker entry afterwards. The row becomes CONSUMED when that
-hop is ACKED. After a crash, either hop can arrive twice.
+A message travels in two *hops*: from its sender to the relay, and from the relay to its receiver. The receiver of a
+request is a *runtime*, which executes the request and sends a response.
 
-A request's `after` names the previous unanswered request of its route. If the two go to different runtimes, the relay
-removes `after`, because the second runtime never sees the first request.
+A message is identified by its workspace, correlation id and kind. One transaction stores the message as RECEIVED and
+adds its second hop to the outbox. The relay acknowledges the broker entry afterwards. The inbox row becomes CONSUMED
+when the second hop is ACKED. After a crash, either hop can arrive twice.
+
+A *route* names a sequence of requests that must run in order. A request's `after` names the previous unanswered request
+of its route. If the two requests go to different runtimes, the relay removes `after`, because the second runtime never
+sees the first request.
 """
 
 from __future__ import annotations
@@ -37,7 +41,11 @@ from oah.services.bus.pacing import IDLE, PROGRESSED, WATCHING
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Relay:
-    """Checks workspace, capability, deadline and correlation. The inbox then suppresses duplicates."""
+    """Decides whether each bus message is forwarded or rejected. The inbox then suppresses duplicates.
+
+    The sender must have access to the message's workspace. A request must be within its deadline, and name a capability
+    that a runtime serves. A response or a cancellation must match a known request.
+    """
 
     store: BusStore
     inbox: Inbox
@@ -50,7 +58,7 @@ class Relay:
     """The retention period. An older request is refused, because it could be a duplicate whose row is gone."""
 
     def admit(self, deliveries: Sequence[Delivery]) -> list[Arrival]:
-        """Decide the effects of each delivery, in order."""
+        """Validate the deliveries in order, and return the inbox records with the messages to send in turn."""
         batch = _Batch(self, deliveries)
         return [arrival for delivery in deliveries if (arrival := batch.admit(delivery)) is not None]
 
@@ -61,7 +69,10 @@ class Relay:
         return signer_id is not None and self.authorizer().is_revoked(signer_id)
 
     def expire_overdue(self) -> timedelta:
-        """Answer requests whose custom runtime missed the deadline. Its late response then counts as a duplicate."""
+        """Send an EXPIRED response for each request whose custom runtime has missed the deadline.
+
+        A later response from that runtime counts as a duplicate. Returns the pause before the next call.
+        """
         if not self.inbox.has_open():
             return IDLE
         arrivals = []
@@ -106,7 +117,10 @@ class _Batch:
         return self._admit_response(delivery, workspace)
 
     def _admit_in_order(self, delivery: Delivery, workspace: str, error: RequestError | None) -> Arrival | None:
-        """Ignore a request whose predecessor was lost, as after a restore. The caller sends both again, in order."""
+        """Forward or reject a request, or return None if the predecessor named in its `after` is unknown.
+
+        A predecessor can be lost when the database is restored. The sender then repeats both requests in order.
+        """
         envelope = delivery.frame.envelope
         if error is None and envelope.after is not None and envelope.after not in self._predecessors:
             return None

@@ -1,4 +1,4 @@
-"""Find out why a lead's children do not start, and tell the lead about those that would stay queued for long."""
+"""Find out why the runs of a lead's children are queued, and notify the lead of runs that will not start soon."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from oah.ports.store.protocol import RunFence, Store
 from oah.services.monitoring.wait_reasons import get_wait_reasons, read_dispatch_state
 
 _CHECK_SECONDS = 5
-"""The interval between checks for held children. A check reads all workers' states, so it is rarer than a poll."""
+"""The interval between checks for children that cannot start.
+
+A check reads the state of every worker, so it runs less often than the poll for messages.
+"""
 
 
 def explain_queued(store: Store, broker: Broker, runs: Sequence[Run]) -> dict[RunId, WaitReason]:
@@ -28,7 +31,7 @@ def explain_queued(store: Store, broker: Broker, runs: Sequence[Run]) -> dict[Ru
 
 
 class HoldReporter:
-    """Reports the held children during one wait of their lead."""
+    """Notifies a lead, during one call of its `wait` tool, of children whose runs will not start soon."""
 
     def __init__(self, store: Store, broker: Broker, clock: Clock, fence: RunFence) -> None:
         self._store = store
@@ -38,7 +41,11 @@ class HoldReporter:
         self._due_at = clock.monotonic()
 
     def report(self) -> None:
-        """Queue one notice for each held run, if a check is due. Raises Conflict `attempt_over`."""
+        """Queue a notice for the lead about each blocked run that has not been reported yet.
+
+        Does nothing within `_CHECK_SECONDS` of the last check. Raises Conflict `attempt_over` if the lead's attempt has
+        ended.
+        """
         if self._clock.monotonic() < self._due_at:
             return
         self._due_at = self._clock.monotonic() + _CHECK_SECONDS

@@ -1,4 +1,7 @@
-"""The tools of an agent outside OAH, such as a person's editor. Its children belong to its API key's actor."""
+"""Carry out the delegation tools for an agent outside OAH, such as one in a person's editor.
+
+Such an agent has no session. Its children belong to the *actor* of its API key, the identity under which the key acts.
+"""
 
 from __future__ import annotations
 

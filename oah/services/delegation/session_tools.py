@@ -1,4 +1,7 @@
-"""The tools of an agent that OAH runs. Its worker does the part that needs its files."""
+"""Carry out the delegation tools for an agent that runs in an OAH session.
+
+Steps that need the agent's files, such as merging a child's change, are passed to the session's worker.
+"""
 
 from __future__ import annotations
 
@@ -108,7 +111,7 @@ class SessionTools(Tools):
         return files
 
     def _list(self) -> str | Pending:
-        """List the children, after the worker has checked whether the lead's files still have their applied changes."""
+        """List the children, after the worker has checked which of their changes are in the lead's files."""
         if self._is_lead and any(each.applied or each.has_unapplied_change for each in self._list_children()):
             answer = self._ask_worker({"inspect": True})
             if isinstance(answer, Pending):

@@ -1,7 +1,7 @@
-"""Carry out the delegation tools with the services for sessions, runs and messages.
+"""Carry out the tools with which a *lead* agent gives tasks to named sessions, its *children*.
 
-No tool blocks. One that has no result yet returns `Pending`, and is called again. All repeats of a call have the same
-`call` key, and together have the effect of one, also if another API process serves them.
+No tool blocks. A tool that has no result yet returns `Pending`, and is called again with the same idempotency key,
+`call`. The repeated calls take effect only once, even if different API processes serve them.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _MAX_STOPPED_RUNS = 1_000
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ToolServices:
-    """The collaborators of all calls. `agents` returns the known profiles."""
+    """The services that all delegation tool calls share. `agents` returns the names of the known agent profiles."""
 
     store: Store
     broker: Broker
@@ -54,7 +54,10 @@ class ToolServices:
 
 
 class Tools(ABC):
-    """One call by a lead or a child. Methods raise RequestError with a text for the model, or Unavailable."""
+    """Handles one delegation tool call by a lead or a child.
+
+    Methods raise `Unavailable`, or a `RequestError` whose message is written for the calling model.
+    """
 
     def __init__(self, services: ToolServices, call: str, workspace_id: WorkspaceId, lead: str, sender: Sender) -> None:
         self._services = services
@@ -169,7 +172,10 @@ class Tools(ABC):
         return b"".join(blobs.chunks(run.result_blob)).decode(errors="replace")
 
     def _stop(self, name: str) -> str:
-        """Cancel a child's tasks and wakes. A prompt that a person has sent to the child continues."""
+        """Cancel a child's delegated tasks, and the runs that only deliver messages to the child.
+
+        A run that a person has submitted to the child continues, unless that person is the lead's own actor.
+        """
         services = self._services
         unfinished = self._store.runs.list_session_queue(self._get_child(name).session.id, limit=_MAX_STOPPED_RUNS)
         own = [run.id for run in unfinished if run.parent_run_id or run.actor == self._lead or run.kind is RunKind.WAKE]
@@ -233,7 +239,7 @@ class Tools(ABC):
 
     @abstractmethod
     def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str | Pending:
-        """Give a child another task. `earlier` is its finished run with the same text."""
+        """Give an existing child another task. `earlier` is the child's finished run of the same task, if any."""
 
     @abstractmethod
     def _wait(self, child: Child | None) -> str | Pending:

@@ -1,6 +1,8 @@
-"""Advance the circuit breakers, and copy their holds to Redis.
+"""Update the circuit breakers in SQL, and mark the sessions that they block as held in Redis.
 
-A worker's start applies the breakers too. The leader holds sessions before any claim, so that they add no workers.
+An open breaker *holds* the sessions that depend on a failing model provider or git server, so their runs do not start.
+A worker also checks the breakers when it starts a run. The leader does not wait for that check, because a blocked
+session that stays in a ready queue counts as load and could make the autoscaler add workers.
 """
 
 from __future__ import annotations
@@ -15,7 +17,10 @@ BATCH_SIZE = 200
 
 
 class AdvanceBreakers:
-    """The leader's pass over the breakers. If Redis misses a change, reconciliation repairs it."""
+    """The leader's periodic task that updates the circuit breakers and the holds on their sessions.
+
+    If a Redis update is lost, reconciliation repairs Redis from SQL.
+    """
 
     def __init__(self, store: BreakerStore, places: SessionPlacement, *, is_enabled: bool) -> None:
         self._store = store
@@ -24,7 +29,11 @@ class AdvanceBreakers:
         self._cursor: SessionId | None = None
 
     def __call__(self, epoch: EpochId, progress: Callable[[], bool] = lambda: True) -> None:
-        """Run one pass. Raises `Unavailable` or `EpochMismatch`."""
+        """Update the breakers' states, lift outdated holds, and apply open breakers to one page of queued sessions.
+
+        `progress` is called before each batch of holds is lifted. If it returns False, the remaining holds wait for the
+        next pass. Raises `Unavailable` or `EpochMismatch`.
+        """
         if not self._store.is_in_use():
             return
         self._store.advance_breakers(is_enabled=self._is_enabled)

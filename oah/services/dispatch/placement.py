@@ -75,7 +75,10 @@ class SessionPlacement:
             self.notify_owners(self.broker.ensure(epoch, ensures))
 
     def follow_holds(self, epoch: EpochId, session_ids: Sequence[SessionId]) -> None:
-        """Read the holds of sessions from SQL again. Those without one become ready, in the given order."""
+        """Copy the sessions' current holds from SQL to Redis.
+
+        Sessions that have no hold become ready, in the order of `session_ids`.
+        """
         if session_ids:
             found = {each.session_id: each for each in self.store.queues.get_queued_sessions(session_ids, epoch)}
             self.put(epoch, [force_ready_if_unheld(found[each]) for each in session_ids if each in found])
@@ -140,9 +143,10 @@ class SessionPlacement:
         return done
 
     def release_unowned(self, epoch: EpochId, leases: Sequence[DeadLease]) -> int:
-        """Release leases that have no owner row in SQL, and return how many sessions no other token holds.
+        """Release the Redis leases that have no owner row in SQL.
 
         According to its state in SQL, each session becomes held, idle, or ready at its previous place in the queue.
+        Returns the number of sessions, not counting those that are now leased under another claim token.
         """
         if not leases:
             return 0
@@ -161,8 +165,8 @@ class SessionPlacement:
 def force_ready_if_unheld(session: QueuedSession) -> QueuedSession:
     """Treat a session without holds as ready, even if it has no eligible run.
 
-    The next claim finds no run and frees it. Otherwise it would stay held in Redis, because enqueueing does not clear a
-    hold.
+    The next worker to claim such a session finds no run and makes the session idle. Otherwise the session would stay
+    held in Redis, because enqueueing does not clear a hold.
     """
     if session.holds or session.ready_class is not None:
         return session

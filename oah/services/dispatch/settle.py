@@ -40,7 +40,10 @@ class SettledSession:
 
 @dataclass(frozen=True, slots=True)
 class SettleRuns:
-    """Settles batches: `commit` uses one SQL transaction, then `place` frees the sessions in Redis."""
+    """Records the outcomes of a batch of attempts, which is called *settling* them.
+
+    `commit` writes the outcomes in one SQL transaction. `place` then frees the sessions in Redis.
+    """
 
     store: Store
     broker: Broker
@@ -144,7 +147,10 @@ class SettleRuns:
         return any(item.parked and answer.owner is not None for item, answer in zip(ended, freed, strict=True))
 
     def _enqueue_retries(self, epoch: EpochId, due: Sequence[DeferredRun]) -> None:
-        """Enqueue the retries that do not hold their session, as delayed runs. If that fails, the relay does it."""
+        """Enqueue retries as delayed runs. These are the retries whose backoff does not block their session.
+
+        If Redis is unavailable or full, `RelayRuns` enqueues them later.
+        """
         if not due:
             return
         entries = [

@@ -54,7 +54,10 @@ def no_terminal_error(subject: str) -> NotFound:
 
 
 def asleep_error(run: Run) -> NotFound:
-    """Build the error for the screen of a sleeping run."""
+    """Build the `no_terminal` error for a request to see the screen of a sleeping run.
+
+    A *sleeping* run waits for a person's answer without an agent process, so it has no live terminal.
+    """
     return NotFound(
         f"run {run.id} has no terminal because it is asleep until its question is answered",
         code="no_terminal",

@@ -134,8 +134,8 @@ def _request_kill(store: CommandStore, broker: Broker, found: CancelReply, kill_
 def announce(store: Store, broker: Broker, epoch: EpochId | None, replies: Sequence[CancelReply]) -> None:
     """Notify workers and update Redis after a committed cancel.
 
-    A failure here is safe. A worker sees the stop with its next liveness mark, a start finds no run, and reconciliation
-    repairs the ready set.
+    A failure here is safe. A worker sees the stop request when it next renews its liveness mark in SQL. A worker that
+    claims a cancelled run's session does not start that run. Reconciliation repairs the ready set.
     """
     with contextlib.suppress(Unavailable, LeaseError):
         if owners := sorted({reply.owner for reply in replies if reply.owner is not None}):

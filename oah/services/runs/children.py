@@ -51,7 +51,7 @@ class ParentScope:
 
     @property
     def parent(self) -> ParentAttempt:
-        """The parent reference that fences child submits."""
+        """The parent attempt's identity, with which SQL rejects a child's submit once that attempt has ended."""
         fence = self.fence
         return ParentAttempt(fence.session_id, fence.run_id, fence.attempt, fence.token, self.rules.bounds)
 
@@ -68,9 +68,10 @@ class ParentScope:
         return session
 
     def prepare_submit(self, spec: RunSpec, session_id: SessionId, key: str | None) -> tuple[RunSpec, str | None]:
-        """Validate a child submit. Return it with this run as its parent, and a key scoped to this run.
+        """Validate a request for a child run, and return the adjusted specification and idempotency key.
 
-        Raises `Forbidden`, `NotFound`, `InvalidRequest` or `Conflict` (`own_session`).
+        The specification names this run as the parent. The key is prefixed with this run's ID. Raises `Forbidden`,
+        `NotFound`, `InvalidRequest` or `Conflict` (`own_session`).
         """
         parent = self.fence.run_id
         spec = derive_child_run(spec, parent)

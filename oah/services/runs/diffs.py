@@ -33,9 +33,10 @@ def read_diff(run: Run, blobs: Blobs, *, with_secrets: bool) -> bytes:
 def read_session_diff(
     session: Session, store: RepositoryStore, blobs: Blobs, *, with_secrets: bool, unapplied: bool = False
 ) -> bytes:
-    """Return the session's change since its base commit, as of its last finished run. Raises as `read_diff`.
+    """Return the patch from the session's base commit to its files after the last finished run.
 
-    With `unapplied`, the change of a lead's child starts from the lead's files as of its latest task instead.
+    `unapplied` applies to a child session, to which a lead agent has delegated tasks. The patch then starts from the
+    files that the lead gave the child for its latest task. Raises `Forbidden` or `NotFound` as `read_diff` does.
     """
     diff = store.last_session_diff(session.id)
     if diff is None:
@@ -48,7 +49,9 @@ def read_session_diff(
 def read_child_base(
     session: Session, store: DelegationStore, blobs: Blobs, *, with_secrets: bool, unapplied: bool
 ) -> bytes:
-    """Return the git pack from which a child's whole or `unapplied` change starts. It is empty if none is stored.
+    """Return a git pack of the lead's files against which a child session's patch was made.
+
+    `unapplied` selects the patch, as in `read_session_diff`. The result is empty if no pack is stored.
 
     Raises:
         NotFound: `no_diff`, if the session is not a lead's child.

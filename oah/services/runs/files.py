@@ -70,7 +70,7 @@ class SessionFiles:
             self._read(session, copy)
 
     def entries(self, session: Session, path: str) -> list[FileEntry]:
-        """List a directory by name."""
+        """Return a directory's entries, including pending uploads, sorted by name."""
         path = normalize_path(path, allow_root=True)
         prefix = f"{path}/" if path else ""
         pending = {}
@@ -145,8 +145,8 @@ class SessionFiles:
     def _name_last_worker(self, session: Session) -> str | None:
         """Return the name of the worker that made the session's latest attempt, or None.
 
-        The session's own record may not say: a lost attempt, or one whose setup failed, does not record where its files
-        are.
+        The session's row may not identify that worker. An attempt that was lost, or whose setup failed, does not record
+        where its files are.
         """
         for run in self.runs.list_runs(RunFilter(session_id=session.id, limit=_SEARCHED_RUNS)).items:
             if attempts := self.runs.list_attempts(run.id):

@@ -74,7 +74,10 @@ class ForkSession:
         return EMPTY_SNAPSHOT if run_id is None else self._choose_snapshot(source, run_id)
 
     def copy_uploads(self, source: Session, fork: Session) -> None:
-        """Copy the uploads that wait for a run. Until the fork has run, a repeated request completes a partial copy."""
+        """Copy to `fork` the uploads of `source` that no run has written to disk yet.
+
+        Calling this again completes an interrupted copy. Once the fork has run, the call does nothing.
+        """
         if not source.has_uploads or (fork.home is not None and fork.home.place):
             return
         present = self.uploads.pending_sizes(fork.id)
@@ -131,7 +134,7 @@ class ForkSession:
 
 
 def require_own_directory(source: Session) -> None:
-    """Raise Conflict `fork_unsupported` if a session works in a directory of its caller."""
+    """Raise Conflict `fork_unsupported` if the session has a user-supplied `cwd`, which OAH cannot copy."""
     if source.cwd is not None:
         raise Conflict(
             f"session {source.id} works in {source.cwd}, which OAH does not own and cannot copy",

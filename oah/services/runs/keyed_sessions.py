@@ -1,4 +1,7 @@
-"""Find or create the session that a caller's key names, and submit to it."""
+"""Find or create the session that has a given session key, and submit runs to that session.
+
+A *session key* is the caller's own name for an open session, such as a ticket number.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ _MAX_REPEATS = 3
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyedSessions:
-    """The sessions of one key, for one request.
+    """Handles one request that addresses a session by its session key.
 
     Attributes:
         spec: The request's session fields.
@@ -62,9 +65,10 @@ class KeyedSessions:
         *,
         update: bool,
     ) -> tuple[Session, T]:
-        """Submit a run to the key's session. If that closes meanwhile, the run goes to its successor.
+        """Submit a run to the key's open session, and return that session and the result of `commit`.
 
-        With `update`, the request's settings apply from this run onwards.
+        The session is created if necessary. If it closes during the submit, the run goes to a new session with the same
+        key. With `update`, the request's session settings apply from this run onwards.
         """
         carry = self._carry_settings if update else self._carry_warning
         repeats = 0
@@ -78,15 +82,16 @@ class KeyedSessions:
                     raise
 
     def _carry_warning(self, session: Session, run: NewRun) -> NewRun:
-        """Return the run with a warning if its session allows more than the request has asked for."""
+        """Add a warning to the run if the existing session grants more rights than the request asked for."""
         warning = explain_excess_rights(self.spec, session, self.rules)
         return run if warning is None else _with_option(run, SUBMIT_WARNING, warning)
 
     def _carry_settings(self, session: Session, run: NewRun) -> NewRun:
-        """Return the run with the settings that a new session would get from the request.
+        """Attach the request's session settings to the run, resolved as they would be for a new session.
 
-        The worker applies them when the run starts, so earlier runs keep theirs, and a concurrent request cannot
-        replace them. An idle session also gets them at once, because a worker of 0.8.0 ignores a run's settings.
+        The worker applies the settings when this run starts. Earlier runs are therefore unaffected, and a concurrent
+        request cannot change this run's settings. An idle session is also updated at once, because a worker of release
+        0.8.0 ignores settings attached to a run.
 
         Raises the errors of `prepare` and `update_idle`, or `Conflict` (`session_field_fixed`).
         """

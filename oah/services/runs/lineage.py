@@ -1,4 +1,4 @@
-"""Find the session that has created another."""
+"""Find the parent of a session that an agent has created."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from oah.ports.store.protocol import Store
 
 
 def read_parent_session(store: Store, child: Session, creator: RunId) -> Session:
-    """Return the session that has created `child`, given the run `creator` that did so.
+    """Return the session whose run `creator` created the session `child`. Raises `NotFound`.
 
-    A lead's child names its lead, so that is found even after retention has deleted the run. Raises NotFound.
+    A child that was started with the `delegate` tool stores its parent's ID. That parent is found even after retention
+    has deleted the run.
     """
     delegated = read_delegated(child)
     parent = delegated["lead"] if delegated else store.runs.get_run(creator, child.workspace_id).session_id

@@ -1,6 +1,6 @@
-"""Repeat a finished run from its original files.
+"""Repeat a finished run on the files that it originally started with.
 
-The new run belongs to a fork, so the session keeps the earlier attempt's work and that of later runs.
+The new run belongs to a fork of the session. The original session keeps the work of the finished run and of later runs.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Return a key's conversation to the end of an earlier run.
+"""Rewind the conversation that a session key names to the end of an earlier run.
 
-The key moves to a fork, and its former session closes. That session keeps its runs, events and files.
+A *session key* is the caller's own name for an open session. Rewinding forks the session, moves the key to the fork and
+closes the original session. The original keeps its runs, events and files.
 """
 
 from __future__ import annotations
@@ -30,9 +31,10 @@ class RewindSession:
     fork: ForkSession
 
     def __call__(self, session: Session, run_id: RunId | None, key: str | None, *, by: str) -> tuple[Session, bool]:
-        """Rewind to a run, by default the latest completed one. Return the fork, and whether `key` was used before.
+        """Rewind to the end of a run, by default the latest completed run.
 
-        Raises the errors of `ForkSession`, InvalidRequest, or Conflict `session_busy` or `session_key_taken`.
+        `key` is an idempotency key, not the session key. Returns the fork, and whether `key` was used before. Raises
+        the errors of `ForkSession`, InvalidRequest, or Conflict `session_busy` or `session_key_taken`.
         """
         if session.key is None:
             raise InvalidRequest(f"session {session.id} has no key to move", hint="fork it without rewind")

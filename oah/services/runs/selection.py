@@ -1,4 +1,4 @@
-"""Parse the selection of runs that listing, cancelling and requeueing share, and store it for a job."""
+"""Parse the filters that select runs to list, cancel or requeue, and serialize those filters for maintenance jobs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ _SHARED_FIELDS = frozenset(each.name for each in fields(ListFilter))
 def parse_selection(
     given: Mapping[str, Any], workspace_id: WorkspaceId | None, *, caller: str, now: datetime
 ) -> RunSelection:
-    """Convert a request's filters, whose IDs are complete. Raises `InvalidRequest`."""
+    """Convert a request's filters to a `RunSelection`. Raises `InvalidRequest`.
+
+    IDs in `given` must be full IDs, not abbreviations. `caller` replaces the placeholder `CALLER` in the actor filter.
+    """
     values = {name: value for name, value in given.items() if value is not None}
     status = values.pop("status", ())
     renamed = {"session": "session_id", "parent": "parent_run_id", "q": "search", "label": "labels"}
@@ -40,7 +43,10 @@ def parse_selection(
 
 
 def reject_empty_filters(given: Mapping[str, Any]) -> None:
-    """Refuse an empty text before runs are changed. It is usually an unset variable, and could select too much."""
+    """Raise `InvalidRequest` if a filter is a blank string. Call this before changing the selected runs.
+
+    A blank filter usually comes from an unset variable, and could select too many runs.
+    """
     if empty := [name for name, value in given.items() if isinstance(value, str) and not value.strip()]:
         raise InvalidRequest(f"the filter {empty[0]} is empty")
 
@@ -54,7 +60,7 @@ def parse_time(name: str, value: datetime | str | None, now: datetime) -> dateti
 
 
 def find_unknown_names(store: RunStore, selection: RunSelection) -> Iterator[tuple[str, str]]:
-    """Yield the kind and the name of a selected pool or worker that no stored session or attempt has."""
+    """Yield `("pool", name)` or `("worker", name)` for each such filter that matches no stored session or attempt."""
     matching = selection.matching or ListFilter()
     if matching.pool and not store.has_used(selection.workspace_id, pool=matching.pool):
         yield "pool", matching.pool
@@ -71,7 +77,10 @@ def serialize_selection(selection: RunSelection) -> dict[str, Any]:
 
 
 def deserialize_selection(stored: Mapping[str, Any]) -> RunSelection:
-    """Read a job's selection. A field of a later release raises `TypeError`, because ignoring it would select more."""
+    """Rebuild a selection from the output of `serialize_selection`.
+
+    A filter that only a later release knows raises `TypeError`, because ignoring the filter would select too many runs.
+    """
     times = {name: datetime.fromisoformat(stored[name]) for name in _TIMES if stored.get(name)}
     return _build_selection({**stored, **times})
 

@@ -282,7 +282,10 @@ def reopen(store: Store, session: Session, *, home_retention: timedelta | None, 
 
 
 def close_warm_agent(store: CommandStore, broker: Broker, session_id: SessionId, *, by: str) -> None:
-    """Ask the worker to close the warm agent after the last run. The idle timeout is the fallback."""
+    """Ask the session's worker to close the agent process that it keeps alive between runs.
+
+    The worker does so after the last run. If the request is lost, the idle timeout closes the agent.
+    """
     with contextlib.suppress(Unavailable, LeaseError):
         owner = store.send_session_command(session_id, CommandKind.CLOSE, by=by)
         if owner is not None:
@@ -320,7 +323,8 @@ def resume(
 ) -> Session:
     """Resume a paused session. Raises `NotFound` or `Unavailable` (SQL).
 
-    Set `unkillable` to also clear that hold, after confirming that the process is gone.
+    A session is also held if its agent's process could not be killed. Set `unkillable` to clear that hold too, after
+    confirming that the process is gone.
     """
     session = store.sessions.unhold_session(session_id, workspace_id, HoldReason.PAUSED, by=by)
     if unkillable:

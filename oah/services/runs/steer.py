@@ -72,5 +72,5 @@ def unsupported_error(session_id: SessionId) -> Conflict:
 
 
 def build_replayed_result(run: Run, session: Session) -> AcceptedRun:
-    """Build the replayed result for a fallback run created by an earlier request."""
+    """Build the reply to a repeated request whose text was already submitted as the separate run `run`."""
     return AcceptedRun(run, session.lane, ReadyClass(run.run_class.value), None, 0, replayed=True)

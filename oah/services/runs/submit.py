@@ -109,7 +109,10 @@ def prepare(
 
 
 def check_agent_options(spec: RunSpec, rules: admission.AdmissionRules, get_session: Callable[[], Session]) -> None:
-    """Raise `InvalidRequest` if the session cannot honour the run's options. Most runs need no lookup."""
+    """Raise `InvalidRequest` if the session cannot honour the run's options.
+
+    `get_session` is called only if an option depends on the session, so most runs cost no query.
+    """
     options = spec.options
     if spec.publish is not None:
         if spec.on_busy is OnBusy.STEER:
@@ -125,7 +128,11 @@ def check_agent_options(spec: RunSpec, rules: admission.AdmissionRules, get_sess
 
 
 def _require_enforceable_limit(spec: RunSpec, rules: admission.AdmissionRules, session: Session) -> None:
-    """Refuse a limit that the worker would refuse. Only workers may know a profile, or a private server's keys."""
+    """Raise `InvalidRequest` if the worker could not enforce the run's limit on tokens or cost.
+
+    If this process does not know the agent's profile, the check is left to the worker. A session of `oah exec` is
+    assumed to have a provider key, because that key may be known only to the worker.
+    """
     if spec.on_busy is OnBusy.STEER:
         raise InvalidRequest("max_tokens and max_cost_usd cannot be combined with on_busy=steer")
     agent = session.lane.profile

@@ -17,7 +17,10 @@ from oah.ports.telemetry import Telemetry
 from oah.services.runs import interrupt, steer
 
 WatchEvents = Callable[[SessionId, int, Callable[[Event], bool]], AbstractContextManager[Callable[[timedelta], object]]]
-"""Watches a session's events after a number, and yields a function that waits for a matching event."""
+"""Subscribes to a session's events after a given event number.
+
+The context manager yields a function that waits, up to a timeout, for an event that satisfies the predicate.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,9 +53,10 @@ class RunSubmitter:
         return results
 
     def steer(self, run: NewRun) -> tuple[AcceptedRun, InputDelivery | None]:
-        """Send the input to the session's active run. The delivery is None if it became a new run instead.
+        """Send the input of `run` to the session's active run, and return the accepted run and the delivery result.
 
-        Raises `Conflict` if the agent cannot be steered, or `Unavailable` if its worker does not respond.
+        If no active run received the input, the input is queued as a new run and the delivery result is None. Raises
+        `Conflict` if the agent accepts no input during a turn, or `Unavailable` if its worker does not respond.
         """
         accepted = self.submit(run)
         if accepted.steer is None:
@@ -67,7 +71,7 @@ class RunSubmitter:
         return accepted, delivery
 
     def _deliver(self, accepted: AcceptedRun, request: RunId) -> InputDelivery:
-        """Notify the worker and return its result, waiting for it unless it is already recorded."""
+        """Notify the worker of the pending input, and return the delivery result, waiting for it if necessary."""
 
         def is_result(event: Event) -> bool:
             return event.type == EventType.RUN_STEERED and event.data.get("request_id") == request

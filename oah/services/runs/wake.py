@@ -1,4 +1,7 @@
-"""Wake sleeping runs, or end them. The leader runs this once a second."""
+"""Requeue sleeping runs that have an answer, and end those that were stopped or are past their deadline.
+
+A *sleeping* run waits for a person's answer without a process or a lease. The leader checks these runs once a second.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ _BATCH_SIZE = 200
 
 @dataclass(frozen=True, slots=True)
 class WakeRuns:
-    """Queues or ends one batch of sleeping runs per call. With `everyone`, unanswered runs wake too and ask again."""
+    """Requeues or ends one batch of sleeping runs per call.
+
+    With `everyone`, runs that have no answer are requeued too, and their agents ask the question again.
+    """
 
     store: Store
     broker: Broker

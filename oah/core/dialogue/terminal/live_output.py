@@ -10,7 +10,11 @@ LIMIT_NOTICE = "\n[oah: live output truncated; when the run has ended, `oah run 
 
 
 class LiveOutputLimiter:
-    """Passes the head of the output through, and holds the tail back until the turn ends."""
+    """Limits the output that is published for one turn of an agent.
+
+    Up to `head_bytes` are published as they arrive. Of the remaining output, only the last `tail_bytes` are kept, to be
+    published when the turn ends.
+    """
 
     def __init__(self, *, head_bytes: int = HEAD_BYTES, tail_bytes: int = TAIL_BYTES) -> None:
         self._room = head_bytes
@@ -19,7 +23,11 @@ class LiveOutputLimiter:
         self._withheld = 0
 
     def feed(self, text: str) -> str:
-        """Return the text to publish now."""
+        """Take the next chunk of the agent's output, and return the part that may be published now.
+
+        Chunks are returned unchanged while their total size is within `head_bytes`. The chunk that exceeds the limit is
+        cut, at a line break if possible, and `LIMIT_NOTICE` is appended. Later calls return an empty string.
+        """
         data = text.encode(errors="replace")
         if self._withheld:
             self._withhold(data)
@@ -33,7 +41,11 @@ class LiveOutputLimiter:
         return shown + LIMIT_NOTICE
 
     def finish(self) -> str:
-        """Return the tail. After a gap, it starts with a notice and then a whole line where possible."""
+        """Return the end of the output that `feed` has withheld.
+
+        If more than `tail_bytes` were withheld, the result starts with a notice of how many bytes were dropped. The
+        output then resumes at the start of a line, if possible.
+        """
         if self._withheld == len(self._tail):
             return self._tail.decode()
         tail = self._tail[self._tail.find(b"\n", 0, -1) + 1 :]

@@ -17,7 +17,7 @@ class Screen:
         above: Bounded scrollback of the main screen, newest last.
         scrolled: Total lines scrolled off, which gives each line a stable absolute number.
         alternate: Whether the alternate screen, which has no scrollback, is active.
-        damaged: Whether output was lost since the last full repaint. Checks that need every line await the next.
+        damaged: Whether output was lost since the last full repaint. If so, lines may be missing or wrong.
     """
 
     lines: tuple[str, ...]

@@ -1,1 +1,1 @@
-"""Named changes and the tasks in their tables."""
+"""Models of changes, which apply one prompt or script to many repositories, and of their progress in each."""

@@ -1,7 +1,11 @@
 """Named changes, which apply one prompt or script to many stored repositories.
 
-A change has one *member* for each repository, which names the sessions that work there. Only OAH writes members. They
-prove what the change created, whereas any caller can set the label, and a fork copies it.
+A change has one *member* for each repository. A member is a record that names the change's sessions in that repository.
+Only OAH writes members, so they prove which sessions the change created. A session's `change` label proves nothing,
+because any caller can set the label and a fork copies it.
+
+A *repair* is a run that follows up on the change's pull request, for example after a failed check. Repairs are started
+by the repository's *watch*, which polls the forge.
 """
 
 from __future__ import annotations
@@ -20,14 +24,24 @@ from oah.core.options import CHANGE, SessionOptions
 
 LABEL = "change"
 CHANGE_METADATA_KEY = "oah.change"
-"""Marks a run that a change has submitted. Its value says whether it is `scheduled`, or its repository `named`."""
+"""Metadata key that marks a run submitted by a change.
+
+The value holds flags. `scheduled` means that a schedule requested the run. `named` means that the request selected the
+repository by name instead of by pattern.
+"""
 UNAPPROVED = "publish_unapproved"
-"""The error of a run that was refused before it could touch the files. It does not count as its task's last run."""
+"""The error code of a run that was refused before it could touch the files.
+
+Such a run does not count as its task's last run.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """A change. `session` and `run` hold the options that a later start inherits."""
+    """A named prompt or script that is applied to many repositories.
+
+    `session` and `run` hold the session and run options that later requests to start this change inherit.
+    """
 
     workspace_id: WorkspaceId
     name: str
@@ -48,19 +62,21 @@ class MemberKey:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """A change's record of one repository. It outlives its sessions.
+    """A change's record of one repository. The record remains after its sessions are deleted.
 
     Attributes:
-        version: The number of submits. Each one compares it, so concurrent requests cannot both submit.
-        repair_session_id: The session in which the watch's agent continues a script's pull request.
-        branch: The session's branch. `branch_number` counts the branches that the change has used here.
+        version: The number of submits. It is an optimistic lock, so two concurrent requests cannot both submit.
+        repair_session_id: The separate session in which an agent follows up on a script's pull request.
+        branch: The session's branch.
+        branch_number: The number of branches that the change has used in this repository.
         is_withdrawn: Whether the change itself has asked to close the pull request.
         is_stopped: Whether automatic repairs are off.
-        prompts: Digests of the prompts that the branch has received, latest last. `round` is that of the last request.
+        prompts: Digests of the prompts that the branch has received, latest last.
+        round: The `StartRequest.round` of the last request.
         options: A digest of the options with which the session was created.
         limits: The run fields that later runs and repairs inherit.
         texts: The `title` and `body` that `publish` was last given for the branch.
-        refusal: Why the last start was not accepted.
+        refusal: The reason why the last start request was refused.
         earlier_usage: The usage of the sessions that were replaced.
     """
 
@@ -87,7 +103,7 @@ class ChangeMark:
     """The stored session option that ties a session to its change.
 
     Attributes:
-        is_script: Whether the session's agent executes its input.
+        is_script: Whether the session's input is a script to execute instead of a prompt for a model.
         continues: Whether an earlier session of the change has created the branch.
         pull_request_url: The pull request of that session.
     """
@@ -99,7 +115,7 @@ class ChangeMark:
 
 
 def read_mark(session: Session) -> ChangeMark | None:
-    """Return the mark of a session that a change has created."""
+    """Return the option that ties a session to its change, or None if no change created the session."""
     stored = session.options.get(CHANGE)
     if not isinstance(stored, dict):
         return None
@@ -123,11 +139,12 @@ def identify_member(session: Session) -> MemberKey | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RepairRules:
-    """What a watch must respect when it continues a change's pull request.
+    """The restrictions on the runs that a watch starts to follow up on a change's pull request.
 
     Attributes:
-        is_halted: Whether only commands may start runs.
-        preview: Where the change has work that nobody has asked to publish, relative to the session of the next run.
+        is_halted: Whether automatic repairs have stopped, so that only a user's explicit command may start a run.
+        preview: Set if the change has edits that no person has asked to publish. The value says whether those edits are
+            in the session that the next run would use.
     """
 
     key: MemberKey
@@ -139,12 +156,12 @@ class RepairRules:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StartRequest:
-    """A request that each of some repositories gets a prompt.
+    """A request to run a change's prompt or script in a set of repositories.
 
     Attributes:
-        session: Session fields. Its `repository` has no name.
-        round: Makes this request differ from earlier ones with the same prompt.
-        overlap: Set if a schedule has made the request. It applies to each repository.
+        session: The fields of each new session. The `repository` field omits the name, which differs per session.
+        round: An identifier that distinguishes this request from earlier requests with the same prompt.
+        overlap: The schedule's overlap policy, applied to each repository. None unless a schedule made the request.
     """
 
     workspace_id: WorkspaceId
@@ -191,7 +208,7 @@ class Result(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Ceiling:
-    """The most that runs can cost, in US dollars. None means that they have no limit."""
+    """The maximum cost of one run and of all its automatic repairs, in US dollars. None means no limit."""
 
     run: float | None = 0
     repairs: float | None = 0
@@ -199,7 +216,10 @@ class Ceiling:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """An action's result in one repository. `loses_work` marks unpublished work that closing gives up."""
+    """The result of an action on a change, such as starting or closing it, in one repository.
+
+    `loses_work` means that closing the change abandons unpublished edits in that repository.
+    """
 
     repository: str
     result: Result

@@ -1,4 +1,7 @@
-"""A task is a session's work as its user sees it: one row in the table of a change or of a list of sessions."""
+"""Define tasks, which summarize a session's runs, diff and pull request for a user.
+
+A task is shown as one row in a list of sessions, or in the status table of a change that spans several repositories.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import Session
 
 APPLIED = "oah.applied"
-"""Session metadata key for the last run before `oah session apply`."""
+"""Session metadata key for the ID of the run that was the session's latest when `oah session apply` ran."""
 
 
 class TaskState(StrEnum):
@@ -23,7 +26,7 @@ class TaskState(StrEnum):
     NEEDS_ANSWER = "needs_answer"
     FAILED = "failed"
     READY = "ready"
-    """It has a diff that is neither published nor applied."""
+    """The task has a diff that is neither published nor applied."""
     WORKING = "working"
     QUEUED = "queued"
     STOPPED = "stopped"
@@ -34,10 +37,10 @@ class TaskState(StrEnum):
     APPLIED = "applied"
     NO_CHANGE = "no_change"
     DONE = "done"
-    """Its last run has completed, and OAH keeps no diff of the session."""
+    """The task's last run has completed, and OAH keeps no diff of the session."""
     IDLE = "idle"
     UNKNOWN = "unknown"
-    """It has files, but retention has deleted the runs that describe them, as that of release 0.7.0 did."""
+    """The session has files, but retention has deleted the runs that describe them. Release 0.7.0 deleted such runs."""
     CLOSED = "closed"
 
     @property
@@ -48,7 +51,7 @@ class TaskState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunBrief:
-    """The parts of a run that a task shows. `diff` is the session's whole change at its end."""
+    """The fields of a run that a task shows. `diff` covers all of the session's edits up to the end of this run."""
 
     id: RunId
     status: RunStatus
@@ -92,7 +95,11 @@ class CheckCounts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PullRequestRecord:
-    """A pull request's last known state. Without a watch, it changes only when an action asks the forge."""
+    """A pull request's last known state.
+
+    `is_watched` means that OAH polls the forge (such as GitHub) for updates. Otherwise the record is updated only when
+    a user's action queries the forge.
+    """
 
     url: str
     state: str = "open"
@@ -103,13 +110,13 @@ class PullRequestRecord:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Task:
-    """A row of the table.
+    """The status of one session, or of a change's work in one repository.
 
     Attributes:
-        work: None if the session was never created, or if retention has deleted it.
-        repair: The session in which the watch's agent continues a script's work.
+        work: The task's session and its runs. None if the session was never created, or retention has deleted it.
+        repair: The separate session in which an agent follows up on a script's pull request.
         run: The active run, or else the newest one.
-        captured: The work that has the newest diff.
+        captured: Whichever of `work` and `repair` has the newest diff.
         note: An error, or another fact that the state does not convey.
     """
 
@@ -132,7 +139,7 @@ class Task:
 
     @property
     def diff(self) -> DiffSummary | None:
-        """The whole change, as the last run has left it."""
+        """The summary of all of the task's edits, from the newest run that captured a diff."""
         return self.captured.captured.diff if self.captured and self.captured.captured else None
 
     @property

@@ -1,1 +1,1 @@
-"""Decisions and texts for a lead and its children."""
+"""Rules and messages for delegation, in which a *lead* agent gives tasks to named sessions, its *children*."""

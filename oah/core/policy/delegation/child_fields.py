@@ -1,7 +1,8 @@
 """Derive a child session or run from its parent, one field at a time.
 
 Agents are untrusted, so a child gets no more access than its parent. `oah.core.model.fields` declares the rule for each
-field. Every field that is not free has a function here, which returns the child or raises Forbidden.
+field. A field marked `ForChild.FREE` may have any value. Every other field has a function here, which returns the child
+with that field checked or restricted, or raises Forbidden.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class Parent:
 
 
 def derive_child(requested: Session, parent: Parent) -> Session:
-    """Return the child session that a parent gets for a request. Raises Forbidden or InvalidRequest."""
+    """Return the requested child session, restricted to its parent's access. Raises Forbidden or InvalidRequest."""
     child = replace(requested, parent_run_id=parent.run_id, actor=of_run(parent.run_id))
     for name, rule in SESSION_FIELDS.items():
         if rule.child is not ForChild.FREE:
@@ -58,9 +59,10 @@ def derive_child(requested: Session, parent: Parent) -> Session:
 
 
 def derive_delegate(parent: Parent, session_id: SessionId, delegated: Delegated, *, agent: str) -> Session:
-    """Return a lead's child. Raises Forbidden or InvalidRequest.
+    """Build the unsaved child session for a lead's `delegate` call. Raises Forbidden or InvalidRequest.
 
-    The lead's creator has allowed the agent. A message may wake the child, because only related sessions can send one.
+    The child may use any agent that the lead's creator has listed in `delegate_to`. Unlike in other child sessions, an
+    incoming message may start a run. That is safe because only related sessions can send messages to the child.
     """
     requested = request_delegate(parent.session, session_id, delegated, agent=agent, rules=parent.rules)
     reach = ChildAllowlist(agents=frozenset(parent.session.options.get("delegate_to", ())))
@@ -68,7 +70,7 @@ def derive_delegate(parent: Parent, session_id: SessionId, delegated: Delegated,
 
 
 def derive_child_run(requested: RunSpec, parent: RunId) -> RunSpec:
-    """Return the child run that a parent gets for a request. Raises Forbidden."""
+    """Check a requested child run for forbidden options, and return it with `parent` set. Raises Forbidden."""
     child = requested
     for name, rule in RUN_FIELDS.items():
         if rule.child is not ForChild.FREE:

@@ -1,7 +1,8 @@
-"""Keep the children of one API key's conversations apart.
+"""Keep the child sessions of different editor conversations apart when those conversations share an API key.
 
-MCP's current revision has no sessions, so a conversation identifies itself in each call. Its children's stored names
-end with a tag, as in `tests@3fa9c2`. Calls that identify no conversation share the names without a tag.
+MCP's current revision has no sessions, so a conversation identifies itself in each call. A child's stored name ends
+with a tag derived from that identifier, as in `tests@3fa9c2`. Calls that identify no conversation share the names
+without a tag.
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ from oah.core.model.sessions.delegation import TAG_MARK
 
 @dataclass(frozen=True, slots=True)
 class Conversation:
-    """One conversation of an editor. `suffix` ends its children's names, and is empty if it is not identified."""
+    """One conversation in an editor.
+
+    `suffix` is the tag that is appended to its children's names. The suffix is empty for an unidentified conversation.
+    """
 
     suffix: str = ""
 
@@ -47,5 +51,5 @@ class Conversation:
 
 
 def strip_tag(stored_name: str) -> str:
-    """Return the name that the conversation has chosen."""
+    """Return a child's name without its conversation's tag, such as `tests` for `tests@3fa9c2`."""
     return stored_name.partition(TAG_MARK)[0]

@@ -1,4 +1,4 @@
-"""Decide what a new session takes over from the session that it comes from."""
+"""Decide which settings a fork or a child session inherits from its source session."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ _LEVELS: tuple[Permissions, ...] = get_args(Permissions)
 _ARGUMENTS = "OAH_AGENT_ARGS"
 _NOT_DERIVED = (DELEGATED, REWOUND_TO)
 _NOT_FOLLOWED = ("model", "effort", "permissions", "allowed_hosts", "messages_from")
-"""The settings that a child does not copy from its lead again. A worker applies the lead's current host list."""
+"""The settings that `follow_lead` does not copy directly from a lead to an existing child.
+
+`permissions` is computed separately. The worker applies the lead's current `allowed_hosts` itself.
+"""
 
 
 def derive_session(source: Session, session_id: SessionId, *, by: str | None) -> Session:
@@ -39,7 +42,10 @@ def derive_session(source: Session, session_id: SessionId, *, by: str | None) ->
 def request_delegate(
     lead: Session, session_id: SessionId, delegated: Delegated, *, agent: str, rules: AdmissionRules
 ) -> Session:
-    """Return the child that a lead requests. It has a directory of its own, and can neither publish nor delegate."""
+    """Build an unsaved child session from a lead's settings, before the limits on children are applied.
+
+    The child has a directory of its own, and can neither publish nor delegate.
+    """
     child = derive_session(lead, session_id, by=None)
     if agent != lead.lane.profile:
         child = switch_agent(child, agent, rules)
@@ -77,7 +83,10 @@ def switch_agent(session: Session, agent: str, rules: AdmissionRules) -> Session
 
 
 def follow_lead(child: Session, lead: Session, rules: AdmissionRules) -> dict[str, Any]:
-    """Return the changes that give a child its lead's current level and settings, which can change between runs."""
+    """Return the updates that give a child its lead's current permission level and settings.
+
+    The lead's settings can change between runs, after the child was created.
+    """
     agent = child.lane.profile
     switched = switch_agent(lead, agent, rules)
     current = read_settings(lead if agent == lead.lane.profile else switched)
@@ -87,9 +96,9 @@ def follow_lead(child: Session, lead: Session, rules: AdmissionRules) -> dict[st
 
 
 def limit_permissions(child: Session, parent: Session, rules: AdmissionRules) -> Session:
-    """Keep a requested child within its parent's effective level. Raises Forbidden `child_permissions`.
+    """Restrict a child to its parent's effective permission level. Raises Forbidden `child_permissions`.
 
-    OAH does not know the level of a parent that has only arguments for its program.
+    If the parent sets `OAH_AGENT_ARGS` but no `permissions`, its level is unknown and the child is returned unchanged.
     """
     limit = find_level(parent, rules)
     if limit == "all" or (_ARGUMENTS in parent.env and "permissions" not in parent.options):
@@ -106,14 +115,20 @@ def limit_permissions(child: Session, parent: Session, rules: AdmissionRules) ->
 
 
 def _choose_level(agent: str, limit: Permissions, rules: AdmissionRules) -> Permissions | None:
-    """Return the agent's highest level up to `limit`. A worker checks a profile that only it knows."""
+    """Return the highest permission level up to `limit` that the agent supports, or None if there is none.
+
+    If this process does not know the agent's profile, `limit` is returned and the worker checks it.
+    """
     supported = rules.agent_options.get(agent)
     allowed = reversed(_LEVELS[: _LEVELS.index(limit) + 1])
     return next((each for each in allowed if supported is None or f"permissions={each}" in supported), None)
 
 
 def inherit_provider(child: Session, parent: Session, rules: AdmissionRules) -> Session:
-    """Give a child of the same agent its parent's key and endpoint, unless it has a key or another destination."""
+    """Copy the parent's model provider variables, such as the API key and endpoint, to a child of the same agent.
+
+    The child is returned unchanged if it has its own key, or sends its requests to a different destination.
+    """
     own = rules.providers.get(child.lane.profile)
     if own is None or child.lane.profile != parent.lane.profile:
         return child

@@ -18,16 +18,19 @@ _SHARED_SETTINGS = (".agents", ".mcp.json")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EditLimits:
-    """The files that a lead may not edit. A child's program does not know these limits, or evades them with a command.
+    """The rules that decide which files a lead may not edit, and therefore may not change with `apply`.
+
+    A child can still edit those files: its agent program may not know the rules, or may bypass them with a command.
 
     Attributes:
-        top: The top of the lead's working tree.
+        top: The root of the lead's working tree.
         directory: The subdirectory in which the lead works.
-        cwd: The directory at which its relative rules start.
-        agent_files: The patterns of the programs' settings, which can run commands.
-        has_all_permissions: Whether it may edit those settings, and the files outside its directory.
-        rules: The rules of its program that deny a call, or that need a question which `apply` has not asked.
-        answers: The rules of its workspace and profile.
+        cwd: The directory against which relative paths in `rules` are resolved.
+        agent_files: Patterns for the agent programs' settings files, which can run commands.
+        has_all_permissions: Whether the lead may edit those settings files, and files outside `directory`.
+        rules: The permission rules of the lead's program that deny a tool call. Rules that require approval are
+            included if `apply` ran without asking for approval.
+        answers: The workspace's and the profile's rules for answering permission requests.
     """
 
     top: str
@@ -52,13 +55,16 @@ class EditLimits:
 
 
 def is_withheld(file: FilePatch, forbids: Callable[[str], bool]) -> bool:
-    """Return whether `apply` leaves a file out. A submodule's entry names a commit that only the child has."""
+    """Return whether `apply` must skip a file, because its old or new path is forbidden or it is a submodule.
+
+    A submodule is skipped because its entry names a commit that only the child has.
+    """
     is_submodule = re.search(rb"(?m)^(index \S+|(new|deleted) file mode) 160000$", file.text.partition(b"\n@@ ")[0])
     return bool(is_submodule) or forbids(file.path) or forbids(file.old_path or file.path)
 
 
 def name_marker(side: str) -> str:
-    """Return the line that ends a conflict with this side's version."""
+    """Return git's closing conflict marker for the merge side labelled `side`."""
     return f">>>>>>> {side}"
 
 
@@ -67,22 +73,23 @@ class Fate(Enum):
 
     KEPT = auto()
     REWORKED = auto()
-    """Some of the change is undone. That is the lead's own edit, so no merge brings it back."""
+    """The lead has undone part of the change. This counts as the lead's own edit, so no merge restores that part."""
     TAKEN_BACK = auto()
-    """The change counts as unapplied again."""
+    """The lead has reverted the file's whole change, which counts as unapplied again."""
 
 
 def find_fates(
     files: Sequence[FilePatch], edits: Sequence[FilePatch], reset: Collection[str], *, fits: Callable[[FilePatch], bool]
 ) -> list[Fate]:
-    """Decide from the lead's files whether they still have each file of an applied change.
+    """Return, for each file of a child's applied change, whether the lead has kept, reworked or reverted it.
 
-    Other lines in the place of all of a file's change can be a rewrite, or an edit after a revert. They count as a
-    revert if the lead has taken back another file too, so that it does not get half of the change again.
+    If other lines have replaced a file's whole change, the lead may have rewritten the change, or reverted it and then
+    edited the file. This case counts as a revert if the lead has also reverted another file. Otherwise the next `apply`
+    would restore only half of the change.
 
     Args:
-        edits: The difference from the child's version to the lead's files.
-        reset: The paths in that difference which are as they were before the change.
+        edits: The diff from the child's version to the lead's files.
+        reset: The paths in `edits` whose content is the same as before the change.
         fits: Returns whether a file's change would merge again without a conflict.
     """
     fates = [_find_fate(each, edits, reset, fits) for each in files]

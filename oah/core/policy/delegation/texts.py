@@ -1,4 +1,4 @@
-"""Write what the tools and OAH's notices say to a model."""
+"""Build the delegation tools' replies and the notices that OAH sends to a lead or a child."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ _STATES = {ChildState.ASKING: "waiting for a person's answer", ChildState.WAITIN
 def is_worth_reporting(run: Run, reader: str | None) -> bool:
     """Return whether a child's ended run should be reported to the lead's run `reader`.
 
-    A completed wake that produced nothing is not reported. Neither is a task that was stopped with an earlier run of
-    the lead.
+    A run that only delivered messages is not reported if it completed on its first attempt without a reply or an edit.
+    Neither is a task that was stopped together with an earlier run of the lead.
     """
     has_work = run.result or run.attempt > 1 or (run.report.diff and run.report.diff.files)
     is_empty_wake = run.kind is RunKind.WAKE and run.status is RunStatus.COMPLETED and not has_work
@@ -122,10 +122,9 @@ def describe_hold(name: str, reason: WaitReason) -> str:
 
 
 def describe_child(child: Child, *, sees_files: bool, reason: WaitReason | None = None) -> str:
-    """Describe a child in one line.
+    """Describe a child's state, change and token usage in one line.
 
-    The line says whether the child's change is applied only with `sees_files`, which means that OAH can read the lead's
-    files.
+    `sees_files` means that OAH can read the lead's files. Only then does the line say whether the change is applied.
     """
     state = _STATES.get(child.state, child.state.value)
     if child.run is not None and (child.state is ChildState.IDLE or child.run.status is RunStatus.QUEUED):
@@ -229,7 +228,7 @@ def brief_child(name: str, files: SharedFiles, delivery: Delivery, gaps: Sequenc
 
 
 def describe_left_behind(paths: Sequence[str], cwd: str) -> str:
-    """Name the files of a child that `apply` cannot bring."""
+    """Write the warning that `apply` cannot copy these files from the child, because git ignores them."""
     return (
         f"git ignores these files that the child wrote, so they stay in {cwd}: {_list_paths(paths)}. "
         "The lead cannot read them there, but can ask the child to quote or move them"

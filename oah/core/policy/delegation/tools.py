@@ -18,7 +18,7 @@ _NUMBERS = ("page", "seconds")
 
 @dataclass(frozen=True, slots=True)
 class Tool:
-    """A tool whose arguments are texts. `choices` limits some of them."""
+    """The definition of an MCP tool with string arguments. `choices` maps an argument to its allowed values."""
 
     name: str
     description: str

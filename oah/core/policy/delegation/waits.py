@@ -45,14 +45,17 @@ WaitEnd = News | NothingToAwait | Deadlock | TimeIsUp
 
 
 def parse_limit(seconds: str) -> timedelta:
-    """Return the limit of a wait. Raises InvalidRequest."""
+    """Parse the `seconds` argument of the `wait` tool as a timeout. Raises InvalidRequest."""
     if not (re.fullmatch(r"[0-9]{1,5}", seconds) and 1 <= int(seconds) <= _MAX_WAIT_SECONDS):
         raise InvalidRequest(f"'seconds' must be a whole number from 1 to {_MAX_WAIT_SECONDS}")
     return timedelta(seconds=int(seconds))
 
 
 def is_held(reason: WaitReason, *, waited: timedelta) -> bool:
-    """Return whether a queued run needs more than a free slot or a short delay, so that its lead should hear of it."""
+    """Return whether a child's queued run is blocked in a way that should be reported to the lead.
+
+    A run that only waits for a free slot or a short delay is not blocked. `waited` is the run's age.
+    """
     if reason.code is WaitCode.NO_WORKER:
         return waited >= _WORKER_GRACE and not reason.data.get("new_workers", {}).get("can_start")
     if reason.code is WaitCode.SESSION_HELD:

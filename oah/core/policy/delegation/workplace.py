@@ -1,4 +1,7 @@
-"""Decide what a child's directory gets from its lead, and remember the trees from which its tasks start."""
+"""Decide which of a lead's files a child gets, and track the git tree from which each of the child's tasks starts.
+
+In this module, an *ignored* path is a path that git ignores. A child's *change* is its diff against one of those trees.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
 _NOT_COPIED = ("__pycache__", "*.pyc", ".*_cache", ".hypothesis", ".DS_Store", "worktrees", ".worktrees")
 """The ignored names that a child does not copy from its lead: caches, and directories of other checkouts."""
 DISPOSABLE_NAMES = (*sorted(REBUILDABLE_NAMES), *_NOT_COPIED, "venv", "target", "*.egg-info", ".coverage")
-"""Ignored files that a child's tools write, and that its lead does not miss."""
+"""Name patterns of the ignored files that a child's tools generate and that the lead does not need."""
 MAX_IGNORED_BYTES = 4 * 1024**3
 _MAX_IGNORED_ENTRIES = 500
 _RECENT_TREES = 8
@@ -27,9 +30,11 @@ _ENVIRONMENTS = ("VIRTUAL_ENV", "CONDA_PREFIX")
 
 
 def select_ignored(paths: Sequence[str], private: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Divide a lead's ignored paths into those to copy, with the dependencies first, and some that are left out.
+    """Return two lists of a lead's ignored paths: the paths to copy to a child, and the paths to report as skipped.
 
-    `private` has OAH's own directories in the lead's checkout.
+    Dependency directories are copied first. A path is skipped if it is unprintable or the first list is full. Both
+    lists omit the names in `_NOT_COPIED` and the paths that overlap `private`, which lists OAH's own directories in the
+    lead's checkout.
     """
     wanted = [
         path
@@ -63,7 +68,11 @@ def list_copied_paths(delegated: Delegated) -> list[str]:
 
 
 def find_base(child: Child, *, of_whole_change: bool = False) -> SharedTree | None:
-    """Return the lead's tree from which a child's change starts. Release 0.8.0 always used the first one."""
+    """Return the lead's git tree against which a child's change was made, or None if that tree is not stored.
+
+    `of_whole_change` selects the change over all tasks instead of the change since the latest task began. A change that
+    records no base, as in release 0.8.0, starts from the tree of the first task.
+    """
     trees = _list_trees(child)
     change = child.whole_change if of_whole_change else child.change
     base = (change and change.base) or trees[0]["tree"]
@@ -71,14 +80,17 @@ def find_base(child: Child, *, of_whole_change: bool = False) -> SharedTree | No
 
 
 def list_reverted(child: Child) -> list[str]:
-    """Return the applied files that the lead had taken back when it gave the child its latest task."""
+    """Return the files in which the lead had applied and then reverted the child's change, as of the latest task."""
     delegated = read_delegated(child.session)
     files = delegated and get_latest_files(delegated)
     return files.get("reverted", {}).get(child.name, []) if files else []
 
 
 def is_base(child: Child, tree: object) -> bool:
-    """Return whether a child's change starts from this tree. None stands for the first one, as in release 0.8.0."""
+    """Return whether a child's change was made against the git tree `tree`.
+
+    None stands for the tree of the child's first task, which release 0.8.0 always used.
+    """
     first = _list_trees(child)[0]["tree"]
     own = child.change.base if child.change else None
     return (own or first) == (tree or first) or (not first and find_base(child) is None)
@@ -97,7 +109,10 @@ def _list_trees(child: Child) -> list[SharedTree]:
 
 
 def move_variables(variables: Mapping[str, str], original: Original, top: str) -> dict[str, str]:
-    """Point the paths into the user's checkout at a child's copy, so that it uses its own tools and code."""
+    """Return the environment variables with paths in the user's checkout redirected to the child's copy at `top`.
+
+    The child then uses its own tools and code. If `HOME` is inside the checkout, no variable is changed.
+    """
     source, target = original.locate_in(top)
     if _is_within(variables.get("HOME", ""), source):  # The copy has only the files that git knows of.
         return dict(variables)

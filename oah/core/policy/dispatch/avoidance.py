@@ -47,7 +47,7 @@ class PeerResults:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Comparison:
-    """The results of other workers since a streak began, and the runs that wait.
+    """The other workers' results since a streak of failures began, and facts about the queued runs that it affects.
 
     Attributes:
         workspace: The name of the streak's workspace.
@@ -65,9 +65,10 @@ class Comparison:
 
 
 def is_workers_fault(seen: Comparison) -> bool:
-    """Decide after a failure whether the worker is at fault.
+    """Decide, just after a failure, whether the worker is at fault instead of an outside service.
 
-    That needs a peer's success between two of the worker's failures. A later success may only follow a short outage.
+    A peer must have completed a run during the streak, without getting the same error. A success after the worker's
+    last failure would prove nothing, because a short outage may have ended by then.
     """
     return not seen.is_shared_fault and any(each.completed and not each.failed for each in seen.peers.values())
 
@@ -75,9 +76,10 @@ def is_workers_fault(seen: Comparison) -> bool:
 def list_substitutes(
     streak: Streak, seen: Comparison, workers: Iterable[WorkerReport], *, is_urgent: bool
 ) -> list[WorkerReport]:
-    """Return the peers that can take over a streak's work. Without one, the worker must go on trying.
+    """Return the peers that can take over the runs that a worker keeps failing.
 
-    An urgent run must start when it would without a breaker, so it needs a peer that has a free slot.
+    If there is no such peer, the worker must keep trying. `is_urgent` means that a run must not be delayed, so only
+    peers with a free slot qualify.
     """
 
     def can_substitute(peer: WorkerReport) -> bool:

@@ -26,11 +26,14 @@ MEMORY = timedelta(minutes=15)
 """A breaker that delays no run is forgotten this long after its last failure."""
 FIRST_INTERVAL = timedelta(seconds=30)
 OPENING_INTERVAL = FIRST_INTERVAL / 2
-"""The interval of a breaker that has just opened. Its first trial starts at once, and a failure doubles this."""
+"""The interval between trials for a breaker that has just opened.
+
+The first trial starts at once. If that trial fails and its run returns to the queue, the interval doubles.
+"""
 MAX_FREE_INTERVAL = timedelta(minutes=2)
 """The longest wait after a trial whose run has returned to the queue."""
 COSTLY_FACTOR = 4
-"""Multiplies the wait after a trial whose run has failed, so that at most three fail in 30 minutes."""
+"""Multiplies the wait after a trial whose run has failed, so that at most three trial runs fail in 30 minutes."""
 TRIAL_PATIENCE = timedelta(minutes=5)
 
 
@@ -99,7 +102,10 @@ def is_disproved(breaker: Breaker, circuit: Circuit, started_at: datetime) -> bo
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingRun:
-    """An unfinished run. `has_limit` means that it has a deadline or a start timeout, or an ancestor has a limit."""
+    """An unfinished run.
+
+    `has_limit` means that the run has a deadline or a start timeout, or that one of its ancestors has a time limit.
+    """
 
     arrived_at: datetime
     has_limit: bool = False
@@ -121,8 +127,8 @@ def discount_unheld_time(
 def find_delay_end(runs: Iterable[PendingRun], first_held_at: datetime, max_delay: timedelta) -> datetime:
     """Return the time until which breakers may hold a session.
 
-    A session that has a run with a time limit is never held. Nothing tells how much of that time the run needs for a
-    slot and for its work, so any delay could be the one that fails it.
+    A session is never held if one of its runs has a time limit. OAH cannot predict how long that run needs to get a
+    slot and do its work, so any delay could make the run time out.
     """
     ends = (first_held_at if run.has_limit else max(first_held_at, run.arrived_at) + max_delay for run in runs)
     return min(ends, default=first_held_at)
@@ -146,7 +152,7 @@ class Admission(Enum):
 
 
 def admit(breaker: Breaker, candidate: Candidate, now: datetime) -> Admission:
-    """Decide whether a session starts."""
+    """Decide whether a session that the breaker covers starts normally, starts as a trial or is held."""
     if candidate.session_id in breaker.trials:
         return Admission.TRY
     if not breaker.is_open or candidate.delay_end <= now:
@@ -163,7 +169,7 @@ def begin_trial(breaker: Breaker, session_id: SessionId, now: datetime) -> Break
 def may_return(breaker: Breaker, failure: Failure, candidate: Candidate, now: datetime) -> bool:
     """Return whether a run that failed while the breaker was open goes back to the queue.
 
-    A lone run keeps its failure, because its caller may wait for it.
+    A run that would be the only one held is not requeued, because its caller may be waiting for the result.
     """
     return breaker.is_open and failure.is_repeatable and not candidate.is_alone and candidate.delay_end > now
 
@@ -173,14 +179,14 @@ class TrialProgress(Enum):
 
     PENDING = auto()
     WORKING = auto()
-    """Its agent has called a tool, so its clone or a model request has succeeded."""
+    """The trial's agent has called a tool, which shows that the git clone or a model request has succeeded."""
     ENDED = auto()
     """The trial gave no result, and its session cannot start. For example, it was cancelled or paused."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
-    """The leader's reading of a breaker.
+    """The state of a breaker's sessions, trials and secrets, which the leader reads from SQL for `advance`.
 
     Attributes:
         next_session: The session that has been held for the longest time without a trial.
@@ -207,9 +213,10 @@ def advance(breaker: Breaker, seen: Observation, now: datetime) -> Breaker | Non
 
 
 def _try_secret(breaker: Breaker, seen: Observation, changed_at: datetime, now: datetime) -> Breaker | None:
-    """Start one trial because the breaker's secret was set.
+    """Return a breaker's next state after its secret was written, or None if the breaker closes.
 
-    That does not close a breaker which holds sessions, because the value may be unchanged, as after a periodic sync.
+    A breaker that holds sessions starts one trial instead of closing. The secret's value may be unchanged, as after a
+    periodic sync.
     """
     if seen.next_session is None or isinstance(breaker.state, Counting):
         return breaker if seen.has_unheld_session else None
@@ -218,10 +225,10 @@ def _try_secret(breaker: Breaker, seen: Observation, changed_at: datetime, now: 
 
 
 def _follow_trials(breaker: Breaker, state: Trying, seen: Observation, now: datetime) -> Breaker | None:
-    """Return the next state of a breaker whose trials are under way, or None if one of them closes it.
+    """Return the next state of a breaker whose trials are under way, or None if a trial closes the breaker.
 
-    A slow trial is joined by another, but keeps its right to start. In a full pool, a replacement would wait just as
-    long.
+    If a trial is still pending after `TRIAL_PATIENCE`, another session becomes a trial too. The earlier session may
+    still start, because in a full pool a replacement would wait just as long.
     """
     if TrialProgress.WORKING in seen.trials:
         return breaker if breaker.follows_work else None
@@ -268,7 +275,10 @@ def choose_withdrawal(lane: Lane, own_id: WorkerId, place: str | None, workers: 
 def may_move(
     run: Run, earlier_outcomes: Sequence[str | None], withdrawal: Withdrawal, *, is_pinned: bool, is_single_use: bool
 ) -> bool:
-    """Return whether a run whose agent has not got its input leaves a broken worker instead of failing."""
+    """Return whether a run on a broken worker is requeued for another worker instead of failing.
+
+    The run's agent must not have received its input. `is_pinned` means that only this host has the session's files.
+    """
     if withdrawal is Withdrawal.NONE or (is_pinned and withdrawal is Withdrawal.PORTABLE):
         return False
     if run.deadline_at and run.started_at and run.deadline_at - run.started_at < MIN_TIME_TO_MOVE:

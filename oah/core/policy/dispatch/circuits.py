@@ -1,4 +1,8 @@
-"""Find the circuits that a session depends on, and the errors that count against them."""
+"""Find the circuits that a session depends on, and the errors that count against them.
+
+A *circuit* is a model provider or a git server, used with one credential. A session's *traits* are its ID and, for a
+provider, digests of its environment variables. See `oah.core.model.dispatch.breaker`.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +31,11 @@ _KEY_NAME = re.compile(r"(API_KEY|AUTH_TOKEN)$")
 
 
 def find_failed_system(code: str, message: str, *, has_input: bool, has_response: bool) -> CircuitKind | None:
-    """Return the outside system against which a failed attempt counts.
+    """Return the kind of outside system to blame for a failed attempt, or None if the failure counts against none.
 
-    An error without a code of its own counts only if the task cannot have caused it. For a git server, that is before
-    the agent has its input. For a provider, it is before the model's first response, as with a rejected model.
+    An error with a catch-all code counts only if the task cannot have caused it. A git error must occur before the
+    agent has received its input. A provider error must occur before the model's first response, and must not be about
+    the prompt's content. A rejected model name is an example.
     """
     fault = get_fault(code)
     if not fault.is_catch_all:

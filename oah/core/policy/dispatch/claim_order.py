@@ -1,8 +1,11 @@
-"""Choose the order in which a claim searches lanes and classes.
+"""Choose the order in which a worker searches the ready queues when it claims sessions.
+
+A *lane* is the queue for one pool and agent profile. Each lane is divided into *classes* of urgency. A *suspect*
+session has a run that may crash its worker.
 
 The `resume` class always comes first. The other classes take the next position by weighted round-robin, and lanes
-rotate, so nothing starves. Suspect sessions come last except on their turn, and only if the worker can accept one. The
-order is deterministic for a given claim counter.
+rotate, so nothing starves. The suspect class comes last except on its turn. It is left out if the worker cannot accept
+a suspect session. The order is deterministic for a given claim counter.
 """
 
 from __future__ import annotations

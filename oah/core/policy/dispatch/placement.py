@@ -11,14 +11,21 @@ from oah.core.model.sessions.session import HoldReason, Placement
 
 @dataclass(frozen=True, slots=True)
 class PlacementRules:
-    """An owner is valid while its liveness mark is younger than `lease`."""
+    """The lease duration that decides whether a worker still owns a session.
+
+    The owner keeps renewing a timestamp in SQL, its *liveness mark*. The mark is valid while younger than `lease`.
+    """
 
     lease: timedelta
 
 
 @dataclass(frozen=True, slots=True)
 class PlacementView:
-    """State of a session with queued runs. `mark_age` is None if it has no owner row."""
+    """The state in SQL and in the broker of a session with queued runs.
+
+    `mark_age` is the age of the owner's liveness mark, or None if the session has no owner row. `place` is the
+    session's state in the broker.
+    """
 
     eligible: ReadyClass | None
     holds: tuple[HoldReason, ...]
