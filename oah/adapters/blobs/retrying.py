@@ -24,7 +24,9 @@ _INCOMPLETE = "blob_incomplete"
 
 
 class RetryingBlobs:
-    """Implements ports.blobs.Blobs. Thread-safe.
+    """Wraps a blob store, and retries requests during an outage. Implements `Blobs`.
+
+    Thread-safe.
 
     Requests block until the outage has lasted for `wait`, or until `stopping` returns true. All calls share that time,
     so a run with several uploads is delayed only once. `on_outage` receives its first error. Streamed reads and

@@ -65,7 +65,10 @@ class _Tail:
 
 
 class S3Blobs:
-    """Implements ports.blobs.Blobs. Thread-safe. Credentials come from boto3's standard chain."""
+    """Stores blobs in an S3-compatible bucket. Implements `Blobs`.
+
+    Thread-safe. Credentials come from boto3's standard chain.
+    """
 
     def __init__(
         self,

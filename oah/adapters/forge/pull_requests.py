@@ -71,7 +71,10 @@ def list_candidate_apis(repository: GitUrl) -> list[ForgeApi]:
 
 
 class HttpForge:
-    """Implements `Forge`. Thread-safe. `sign` proves that OAH has a GitHub App's key."""
+    """Manages pull requests through the APIs of GitHub, Gitea, Forgejo and GitLab. Implements `Forge`.
+
+    Thread-safe. `sign` proves that OAH has a GitHub App's key.
+    """
 
     def __init__(self, client: ForgeClient | None = None, *, sign: Signer) -> None:
         self._client = client or ForgeClient()

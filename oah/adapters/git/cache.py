@@ -37,7 +37,7 @@ class RepositoryCache:
 
     @contextlib.contextmanager
     def locked(self) -> Iterator[None]:
-        """Exclude the host's other threads and workers."""
+        """Hold the cache's file lock, which excludes the other threads and workers on this host."""
         with self.path.with_suffix(".lock").open("w") as lock:
             while not locks.try_lock(lock):
                 self.git.progress.raise_if_stopped()
@@ -66,7 +66,10 @@ class RepositoryCache:
         return self.git.query(self.path, "rev-parse", "-q", "--verify", "--end-of-options", f"{ref}^{{commit}}") or None
 
     def resolve_or_fetch(self, ref: str) -> str:
-        """Resolve a ref that may be on no branch, such as `refs/pull/7/head`. Call with the lock."""
+        """Return the commit that a ref names, and fetch the ref if the cache lacks it.
+
+        The ref may be on no branch, such as `refs/pull/7/head`. The caller must hold the cache's lock.
+        """
         url = self.git.locate(self.git.repository.url)
         if commit := self.resolve(f"refs/heads/{ref}") or self.resolve(ref):
             return commit
@@ -80,7 +83,10 @@ class RepositoryCache:
         return self.git.local(self.path, "rev-parse", "FETCH_HEAD^{commit}")
 
     def read_file(self, commit: str, path: str, *, limit: int) -> bytes | None:
-        """Return a commit's file, or None if it has none. A file that exceeds the limit is cut one byte after it."""
+        """Return the content of the file at `path` in a commit, or None if there is no such file.
+
+        At most `limit + 1` bytes are returned, so that the caller can detect a file that is too large.
+        """
         name = f"{commit}:{path}"
         # Unlike a failed read, this answer cannot come from a fault of git or of the disk.
         found = self.git.local(self.path, "cat-file", "--batch-check", "--follow-symlinks", stdin=os.fsencode(name))

@@ -1,4 +1,7 @@
-"""Supply a new clone in place of a damaged base, and verify the history of the clone that is restored with it."""
+"""Clone a repository again when the stored checkout that its sessions' snapshots share is damaged.
+
+After a session is restored with the new clone's files, the session's git history is checked for missing objects.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,10 @@ done
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitCheckoutSource:
-    """Implements `CheckoutSource`. `connect` opens the server for a clone in the given directory."""
+    """Downloads a repository to replace a damaged stored checkout. Implements `CheckoutSource`.
+
+    `connect` takes the directory of a clone, and returns the `GitRemote` for that clone.
+    """
 
     connect: Callable[[Path], GitRemote]
     base_commit: str | None

@@ -28,7 +28,11 @@ _IDENTITY = re.compile(r"GIT_(AUTHOR|COMMITTER)_(NAME|EMAIL)|EMAIL")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitCheckouts:
-    """Implements `Checkouts`. `caches` must be hidden from agents, and `allowed` holds URL prefixes."""
+    """Opens the clones and remotes of a worker's sessions. Implements `Checkouts`.
+
+    `caches` is the directory of the repository caches, which must be hidden from agents. `allowed` holds the URL
+    prefixes of the repositories that the worker may use.
+    """
 
     caches: Path
     allowed: tuple[str, ...]

@@ -1,7 +1,10 @@
 """Bring a lead's commit and files into its child's repository, and keep the child's unapplied work on top of them.
 
-Two refs name commits with the lead's files. The *start ref* has those of the first task, and never moves. The *task
-ref* has those of the latest further task. Each commit's message records the delivery, so a snapshot restores that
+A *lead* is a session that delegates tasks to other sessions, its *children*. A *delivery* copies the lead's files to a
+child for one task. The child's work is *unapplied* until the lead has merged it.
+
+Two refs name commits with the lead's files. The *start ref* has the files of the first task, and never moves. The *task
+ref* has the files of the latest follow-up task. Each commit's message records the delivery, so a snapshot restores that
 record together with the files. A ref is written last, so the next attempt repeats an interrupted delivery.
 
 The child's *own tree* is the start ref's tree with all of the child's edits, and without the lead's later ones. The
@@ -33,7 +36,10 @@ _POPULATE = Path(__file__).with_name("scripts") / "populate_worktree.sh"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChildCheckout:
-    """The repository of one child. A child that `is_clone` has its history, branch and submodules from the server."""
+    """The git repository of one child session, which receives its lead's files.
+
+    If `is_clone` is set, the repository's history, branch and submodules come from the git server.
+    """
 
     open_staging: Callable[[], AbstractContextManager[Staging]]
     blobs: Blobs
@@ -101,7 +107,10 @@ class ChildCheckout:
         )
 
     def _populate(self, files: SharedFiles) -> list[tuple[str, ...]]:
-        """Fill in submodules and LFS files as a worktree's are. What stays missing is found afterwards."""
+        """Return the commands that copy submodules and LFS files from the lead's repository, if its path is known.
+
+        They use the same script as a new worktree. The caller checks afterwards for content that is still missing.
+        """
         directory = files.get("git_directory")
         return [("populate", _POPULATE.read_text(encoding="utf-8"), directory)] if directory else []
 

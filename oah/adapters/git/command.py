@@ -32,7 +32,11 @@ def name_task_ref(session_id: str) -> str:
 
 
 def shell_prelude(*settings: str) -> str:
-    """Return shell code that defines `g` as git with these `NAME=VALUE` settings, OAH's refs and functions."""
+    """Return the shell code that precedes OAH's git scripts.
+
+    It defines `g`, which runs git with the given `NAME=VALUE` settings. It also defines variables for OAH's refs, and
+    the shared functions from `scripts/`.
+    """
     own = ("core.splitIndex=false", "core.safecrlf=false", "gc.auto=0", *settings)
     git = shlex.join((*GIT, *(word for setting in own for word in ("-c", setting))))
     return f'g() {{ {git} "$@"; }}\n{_read_functions()}\n'

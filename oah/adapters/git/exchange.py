@@ -1,8 +1,10 @@
-"""Move files between a lead and its children with git.
+"""Move files with git between a delegating session (the *lead*) and its child sessions.
 
-Each task brings the child a pack with the lead's commit and files. The child returns a patch that starts at
-those files. The lead's home has a record of each child's last applied change, so a checkpoint restores it together with
-the files. That record only says what to look for. The lead's files decide whether they still have the change.
+With each task, the child gets a git pack with the lead's commit and files. The child returns a patch against those
+files. To *apply* a child's change is to merge that patch into the lead's files.
+
+Each child's last applied change is recorded in the lead's home, so a checkpoint restores the record together with the
+files. The lead may have undone the change since, so the record is checked against the lead's current files.
 """
 
 from __future__ import annotations
@@ -50,9 +52,9 @@ class _Applied:
     Attributes:
         start: The lead's tree from which the child's current change starts.
         record: The record of the last merge from that tree, if any.
-        kept: The applied files that the lead has not taken back.
-        reworked: The files in which it has undone some lines of this change or of an earlier task.
-        reverted: The applied files that it has taken back.
+        kept: The applied files that the lead has not reverted.
+        reworked: The files in which the lead has undone some lines of this change or of an earlier task.
+        reverted: The applied files that the lead has reverted.
     """
 
     start: str
@@ -63,7 +65,10 @@ class _Applied:
 
 
 class GitExchange:
-    """Implements `FileExchange`. `copy` is `oah.adapters.homes.ignored_files.copy_ignored`."""
+    """Moves files between a delegating session and its child sessions. Implements `FileExchange`.
+
+    `copy` is `oah.adapters.homes.ignored_files.copy_ignored`.
+    """
 
     def __init__(
         self, config: GitChanges, copy: Callable[..., list[str]], session: Session, run: Run, place: PreparedHome
@@ -167,11 +172,17 @@ class GitExchange:
 
     @property
     def _has_lasting_repository(self) -> bool:
-        """Whether the lead works in a user's repository. A session's own one is hidden, and can be evicted."""
+        """Whether the lead works in a user's repository on this host, which outlives the session.
+
+        A repository in the session's own directory is hidden from other sessions, and can be evicted from the disk.
+        """
         return self._session.cwd is not None or self._session.worktree is not None
 
     def _store_pack(self, staging: Staging, files: SharedFiles, depth: int, *, may_be_large: bool) -> bool:
-        """Complete `files` with a history of this depth. Return False if that is too large for the blob store."""
+        """Store a git pack with the lead's files and `depth` commits of history, and describe the pack in `files`.
+
+        Returns False and stores nothing if the pack exceeds the blob size limit, unless `may_be_large` is set.
+        """
         described = staging.call("describe_history", str(depth)).decode(errors="replace")
         files["head"], files["branch"], git_directory, *lines = described.splitlines()
         if self._has_lasting_repository:
@@ -261,7 +272,11 @@ class GitExchange:
     def _find_all_applied(
         self, staging: Staging, current: str, children: Sequence[Child]
     ) -> Iterator[tuple[Child, _Applied]]:
-        """Inspect the children that have a record or earlier tasks, unless retention has removed their bases."""
+        """Yield each child with the part of its applied change that the lead's tree `current` still has.
+
+        A child is skipped if it has neither a merge record nor an earlier task. It is also skipped if retention has
+        removed the files from which it started.
+        """
         for child in children:
             base = workplace.find_base(child)
             may_be_applied = self._read_record(child)[0] or (base and child.whole_change != child.change)
@@ -339,9 +354,10 @@ class GitExchange:
         return Tree(Path(self._place.home), (user.uid, user.gid)).file(f".oah-applied-{child}")
 
     def _read_record(self, child: Child, *, of_any_base: bool = False) -> tuple[dict[str, Any], bytes]:
-        """Return the record unless a later task has started from newer files.
+        """Return the record of the last merge of a child's change, and the patch stored with that record.
 
-        Its `digest` identifies the merged patch. That patch is returned too if release 0.8.0 wrote the record.
+        The record is empty if a later task has started from newer files, unless `of_any_base` is set. Its `digest`
+        identifies the merged patch. The returned patch is empty unless release 0.8.0 wrote the record.
         """
         try:
             with self._locate_record(child.session.id).open() as file:

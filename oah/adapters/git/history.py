@@ -1,4 +1,4 @@
-"""Read the facts about a session's branch from its clone, once that has the server's commits."""
+"""Compare a session's branch with the server's branches. The clone must already have fetched the server's commits."""
 
 from __future__ import annotations
 

@@ -43,14 +43,17 @@ def parse_inspection(output: str) -> Inspection:
 
 
 class InspectionCache:
-    """Holds a clone's last inspection. It holds none before `start`, because uploads and the agent still write."""
+    """Caches the last result of staging a clone's files.
+
+    Nothing is cached until `start` is called, because uploads and the agent can still change the files.
+    """
 
     def __init__(self) -> None:
         self._is_started = False
         self.current: Inspection | None = None
 
     def start(self) -> None:
-        """Forget the last inspection, and keep the following ones."""
+        """Clear the cache, and enable caching for later inspections."""
         self._is_started = True
         self.clear()
 

@@ -65,7 +65,10 @@ done"""
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitMirrors:
-    """Implements `Mirrors`. `run` runs a script in `tmp`, as the agents' user and in their sandbox."""
+    """Maintains a session's copies of other repositories. Implements `Mirrors`.
+
+    `run` runs a script in `tmp`, as the agents' user and in their sandbox.
+    """
 
     tmp: str
     run: Callable[..., str]
@@ -145,7 +148,7 @@ def _parse_refs(listing: str) -> dict[str, str]:
 
 
 def format_url_rules(repositories: Sequence[GitRepository], tmp: str, *, own_url: str) -> bytes:
-    """Return git settings that lead from the usual URLs of these repositories to the session's copies.
+    """Return git `insteadOf` rules that redirect the usual URLs of these repositories to the session's copies.
 
     Git applies the rule with the longest matching prefix. Further rules therefore keep `team/api-docs` from being
     taken for `team/api`.

@@ -1,6 +1,7 @@
 """Refuse a push that would add a secret to the server.
 
-Text that the server already has does not count. An LFS file is scanned as a whole, so there it does.
+In an ordinary file, only added lines count. An LFS file is scanned as a whole, so a secret in it blocks the push even
+if the server already has that secret.
 """
 
 from __future__ import annotations

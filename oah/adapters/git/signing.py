@@ -1,7 +1,7 @@
 """Sign a clone's commits with an SSH key that stays with the worker.
 
 The agent and OAH commit without the key. Before a push, each new commit is read from the clone, signed outside it, and
-stored again. Only parents and signatures change, so the result of the check still holds.
+stored again. Only parents and signatures change, so the result of the repository's check command still holds.
 """
 
 from __future__ import annotations

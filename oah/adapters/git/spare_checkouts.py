@@ -1,4 +1,7 @@
-"""Write the checkout of a spare directory from the worker's git cache, or from a stored history."""
+"""Check out a commit in advance for a repository's next session. The result is part of a *spare directory*.
+
+The git objects come from the worker's repository cache, or else from git packs in the blob store.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ _SHA1_DIGITS = 40
 
 @dataclass(frozen=True, slots=True)
 class _SilentProgress:
-    """Implements `Progress` for work that belongs to no run."""
+    """Discards the progress output of work that belongs to no run. Implements `Progress`."""
 
     proceed: Proceed
 
@@ -37,7 +40,10 @@ class _SilentProgress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitSpareCheckouts:
-    """Implements `SpareCheckouts`. It only borrows the cache's objects, so no session waits for the cache's lock."""
+    """Checks out commits for future sessions, without contacting the git server. Implements `SpareCheckouts`.
+
+    It reads the repository cache's objects without taking the cache's lock, so no session has to wait.
+    """
 
     caches: Path
     allowed: tuple[str, ...]

@@ -74,7 +74,7 @@ class Staging(GitBaseline):
         return self._shell(" && ".join(map(shlex.join, commands)), stdin=stdin, tolerate=tolerate).stdout
 
     def list_paths(self, *words: str, tolerate: tuple[int, ...] = ()) -> list[str]:
-        """Run a shell function that ends each path with a null byte."""
+        """Run a shell function that prints NUL-terminated paths, and return those paths."""
         return os.fsdecode(self.call(*words, tolerate=tolerate)).split("\0")[:-1]
 
     def patch_tree(self, tree: str, patch: bytes) -> str:

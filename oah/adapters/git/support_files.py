@@ -71,7 +71,10 @@ _FIND_PROGRAM = 'cd "$1" 2>/dev/null; for PATH in "$3" "$4"; do echo "=$(command
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VariableFiles:
-    """Implements `SessionShell`. `run` runs a script in the temporary directory, and `run_in_clone` in the clone."""
+    """Passes environment variables to and from a session's shells through files. Implements `SessionShell`.
+
+    `run` runs a script in the temporary directory, and `run_in_clone` in the clone.
+    """
 
     place: PreparedHome
     tmp: str

@@ -16,7 +16,10 @@ _MAX_PATHS = 200
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingPush:
-    """A push of `commit` over `replaces`. The session began at `start`, and its base branch is at `base_head`."""
+    """A planned push of `commit`, which would replace the commit `replaces` as the head of the server's branch.
+
+    `start` is the commit from which the session began. `base_head` is the head of the base branch.
+    """
 
     git: GitTransport
     repository: Path
@@ -44,7 +47,10 @@ class PendingPush:
         return TouchedFiles(unpushed=unpushed, proposed=proposed)
 
     def format_patch(self, paths: Sequence[str], *, limit: int) -> tuple[bytes, bool]:
-        """Return how the files differ from the server's, and whether that text is complete."""
+        """Return a patch from the server's version of `paths` to `commit`, and whether the patch is complete.
+
+        The patch is cut at `limit` bytes, and covers at most `_MAX_PATHS` paths.
+        """
         candidates = self._keep_existing((self.replaces, self.start, self.base_head))
         fork = self._find_fork_point()
         if not self.replaces and fork and self._contains_start(fork):

@@ -80,7 +80,10 @@ class GitTransport:
     _located: dict[str, str] = field(default_factory=dict, init=False)
 
     def locate(self, url: str) -> str:
-        """Add `.git` to a URL that the server redirects, as GitLab does. Git would follow a redirect to any host."""
+        """Return the URL to give to git, with `.git` appended if the server redirects the plain URL, as GitLab does.
+
+        Redirects are disabled in git, because git would follow them to any host.
+        """
         if url.startswith("http") and not url.rstrip("/").endswith(".git") and url not in self._located:
             try:
                 self.remote(self.private, "ls-remote", "--", url, "HEAD")
@@ -97,7 +100,10 @@ class GitTransport:
         return self._run(cwd, arguments, env, stdin, into, stall=float("inf"))
 
     def query(self, cwd: Path, *arguments: str) -> str:
-        """Run a local command that fails if it finds nothing, and return an empty string in that case."""
+        """Run a local git command and return its output, or an empty string if the command fails for any reason.
+
+        Use this for commands that report a missing result through their exit status.
+        """
         try:
             return self.local(cwd, *arguments)
         except AgentError:

@@ -68,7 +68,10 @@ def format_config(settings: dict[str, str]) -> bytes:
 
 
 def write_url_rules(home: Path, rules: bytes, user: AgentUser) -> None:
-    """Replace the settings that lead to a session's mirrors. The next `configure_home` includes them."""
+    """Write the git rules that redirect repository URLs to a session's local copies.
+
+    Empty `rules` delete the file. The next `configure_home` includes the file in the session's git configuration.
+    """
     file = Tree(home, (user.uid, user.gid)).file(_URL_RULES)
     with contextlib.suppress(OSError):
         if rules:

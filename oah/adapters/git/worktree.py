@@ -61,7 +61,7 @@ class _GitFailed(Exception):
 class GitWorktrees:
     """Manage worktrees of repositories under the `allowed` directories. `timeout` applies to each git command.
 
-    `granted` returns further repositories, which the worker's current callers have named.
+    `granted` returns further allowed repositories, named by the `oah exec` commands that the worker is serving.
     """
 
     allowed: tuple[Path, ...] = ()
@@ -264,7 +264,7 @@ class GitWorktrees:
         return None
 
     def _drop_branch(self, repo: Path, branch: str) -> None:
-        """Delete the branch only if another branch or a tag contains its commits."""
+        """Delete the branch only if another ref, such as a branch or a tag, contains its commits."""
         ref = f"refs/heads/{branch}"
         tip = self._resolve_commit(repo, ref)
         if tip is None:

@@ -19,7 +19,10 @@ from oah.files.atomic import write_atomic
 
 
 def relink_worktree(at: Path, moves: PathMoves) -> None:
-    """Connect the worktree that is now `at`, with its submodules and nested worktrees. Raises OSError."""
+    """Repair the links between a repository and its worktree, which is now at the path `at`. Raises OSError.
+
+    `moves` maps old paths to new paths. Submodules and nested worktrees are repaired too.
+    """
     metadata = GitWorktrees().read_metadata(at)
     if metadata is None:
         return
@@ -64,7 +67,10 @@ def _relink_submodule(module: Path, at: Path, moves: PathMoves) -> None:
 
 
 def _translate(recorded: str, base: Path, moves: PathMoves) -> Path:
-    """Return the new form of a path that may be relative to the former place of `base`."""
+    """Return the absolute path that `recorded` has after the `moves`.
+
+    A relative path is resolved against the location that the directory `base` had before the moves.
+    """
     return Path(moves.apply(os.path.normpath(os.path.join(moves.find_origin(str(base)), recorded))))
 
 

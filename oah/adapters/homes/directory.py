@@ -58,7 +58,10 @@ _FAILURES = (SnapshotDamaged, OSError, OahError, ValueError, RuntimeError)  # Th
 
 
 class DirectoryHomes:
-    """`Homes` implementation called from slot threads. The session lease serialises calls for one session."""
+    """Manages the home directories of a worker's sessions. Implements `Homes`.
+
+    It is called from slot threads. The session lease serialises calls for one session.
+    """
 
     def __init__(
         self,

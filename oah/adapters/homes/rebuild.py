@@ -44,7 +44,10 @@ class SharedBaseLost(Exception):
 
 @dataclass(frozen=True, slots=True)
 class RebuiltTree:
-    """Implements `TreeSource` for entries whose chunks are in intact packs or among the substitutes."""
+    """Supplies the files of a damaged snapshot for a restore. Implements `TreeSource`.
+
+    Each chunk of a file comes from an intact pack, or from substitute content with the same hash.
+    """
 
     nodes: Sequence[Node]
     store: PackStore

@@ -74,7 +74,10 @@ class _State:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlobSetupCaches:
-    """Implements `SetupCaches`. `limit` is the maximum size of a result in each directory. 0 turns the cache off."""
+    """Opens the cache of setup command results for a worker's sessions. Implements `SetupCaches`.
+
+    `limit` is the maximum size of a result in each directory. 0 turns the cache off.
+    """
 
     blobs: Blobs
     limit: int
@@ -115,7 +118,7 @@ class BlobSetupCaches:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlobSetupCache:
-    """Implements `SetupCache`."""
+    """Saves and restores the files that a repository's setup command produces. Implements `SetupCache`."""
 
     host: BlobSetupCaches
     session: Session

@@ -79,7 +79,10 @@ class SpareLimits:
 
 
 class LocalSpareDirectories:
-    """Implements `SpareDirectories`. `storage` has an entry for the working directories and one for the homes."""
+    """Prepares checkouts and setup results on this host for future sessions. Implements `SpareDirectories`.
+
+    `storage` has an entry for the working directories and one for the homes.
+    """
 
     def __init__(
         self,
@@ -325,7 +328,7 @@ class _Prefetch:
 
 
 class SpareClaim:
-    """Implements `Claim`."""
+    """The prepared checkout and setup result that are reserved for one new session. Implements `Claim`."""
 
     def __init__(self, spares: LocalSpareDirectories, key: SpareKey) -> None:
         self._spares = spares

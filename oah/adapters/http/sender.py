@@ -41,7 +41,10 @@ _FAULTS: tuple[tuple[type[Exception], HttpFault], ...] = (
 
 
 class HttpCoreSender:
-    """`HttpSender` implementation. `tls` overrides the default trusted certificate authorities."""
+    """Sends HTTP requests with httpcore. Implements `HttpSender`.
+
+    `tls` overrides the default trusted certificate authorities.
+    """
 
     def __init__(self, rules: egress.EgressRules, *, tls: ssl.SSLContext | None = None) -> None:
         self._rules = rules

@@ -61,7 +61,9 @@ _BUSY = Refuse(503, "overloaded_error", "the worker's proxy has too many open re
 
 
 class ProxyServer:
-    """Implements `Proxy`. It serves from its creation until `stop`. Raises AgentError `proxy_failed`.
+    """The worker's HTTP proxy for agents' requests, on a loopback port. Implements `Proxy`.
+
+    It serves from its creation until `stop`. Raises AgentError `proxy_failed`.
 
     `ca_variables` are further variables of the worker that may name a file of trusted certificates.
     """

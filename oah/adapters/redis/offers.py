@@ -21,7 +21,7 @@ from oah.ports.broker.offers import Demand, PeerOffer
 
 
 class RedisOffers:
-    """`WorkerOffers` implementation."""
+    """Stores each worker's load and free capacity in Redis. Implements `WorkerOffers`."""
 
     def __init__(self, connection: RedisConnection) -> None:
         self._connection = connection

@@ -20,7 +20,10 @@ _chunk = blob_chunks.c
 
 
 class SqlBlobs:
-    """Implements ports.blobs.Blobs. No connection is held while a caller consumes an iterator."""
+    """Stores blobs in the SQL database, as rows of chunks. Implements `Blobs`.
+
+    No connection is held while a caller consumes an iterator.
+    """
 
     def __init__(self, database: Database, *, max_bytes: int = MAX_BYTES) -> None:
         self._database = database

@@ -31,7 +31,7 @@ _STATE_FIELDS = ("branch", "branch_number", "prompts", "round", "options", "limi
 
 
 class ChangeRepository(Repository):
-    """Implements `ChangeStore`."""
+    """Stores changes, each of which runs one prompt or script in many git repositories. Implements `ChangeStore`."""
 
     def put_change(self, change: Change) -> None:
         options = sanitize_json({"session": encode_template(change.session), "run": change.run})

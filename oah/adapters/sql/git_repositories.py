@@ -28,7 +28,7 @@ _SERVED_SESSIONS = 100
 
 
 class GitDefinitionRepository(Repository):
-    """Implements `RepositoryStore`."""
+    """Stores workspaces' git repository definitions and sessions' checkout records. Implements `RepositoryStore`."""
 
     def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:
         values, previous = {"fields": dict(fields)}, self.list_repositories(workspace_id).get(name)

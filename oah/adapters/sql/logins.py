@@ -15,7 +15,7 @@ from oah.core.model.ids import KeyId
 
 
 class LoginRepository(Repository):
-    """SQL implementation of `LoginStore`."""
+    """Stores the console's sign-in codes and browser tokens. Implements `LoginStore`."""
 
     def create_login(self, code_digest: str, key_id: KeyId, lifetime: timedelta) -> None:
         expires_at = now_plus_us(lifetime // MICROSECOND)

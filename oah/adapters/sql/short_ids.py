@@ -23,7 +23,7 @@ _TABLES = {
 
 
 class ShortIdRepository(Repository):
-    """SQL implementation of `ShortIdStore`."""
+    """Finds the full IDs that match an abbreviated ID. Implements `ShortIdStore`."""
 
     def find_ids(
         self, kind: IdKind, workspace_id: WorkspaceId | None, *, prefix: str, suffix: str | None, limit: int

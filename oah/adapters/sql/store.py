@@ -78,7 +78,7 @@ _NOW = select(now())
 
 
 class SqlStore:
-    """Implementation of the `Store` port on one SQL database."""
+    """Groups all repositories of one SQL database. Implements `Store`."""
 
     def __init__(self, database: Database, telemetry: Telemetry) -> None:  # noqa: PLR0915 - one per repository
         self._database = database

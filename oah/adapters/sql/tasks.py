@@ -32,7 +32,7 @@ _OUTPUT_END_CHARACTERS = 200
 
 
 class TaskRepository(Repository):
-    """Implements `TaskStore`."""
+    """Reads tasks' sessions and runs, and tracks the state of their pull requests. Implements `TaskStore`."""
 
     def read_work(self, session_ids: Collection[SessionId]) -> dict[SessionId, Work]:
         with self._database.read() as connection:

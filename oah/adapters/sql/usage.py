@@ -76,7 +76,7 @@ _READ_KEY_HOLD = Statement(
 
 
 class UsageRepository(Repository):
-    """Implements `UsageStore`."""
+    """Stores token and cost totals, workspace budgets and providers' rate limits. Implements `UsageStore`."""
 
     def usage_by_agent(
         self, workspace_id: WorkspaceId, *, since: date | None = None, until: date | None = None

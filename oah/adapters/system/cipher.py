@@ -22,7 +22,8 @@ _SETUP_HINT = "set OAH_SECRETS_KEY for the API and the workers to the output of 
 class AesCipher:
     """`SecretCipher` that encrypts with the first key and decrypts with any.
 
-    The key file is read on each use. The library is imported on first use, because most processes never need it.
+    The key file is read on each use. The `cryptography` package is imported on first use, because most processes never
+    need it.
     """
 
     def __init__(self, configured: str | None, data_dir: Path) -> None:
@@ -102,7 +103,10 @@ def create_key_file(data_dir: Path) -> None:
 
 
 def sign_rs256(pem: str, data: bytes) -> bytes:
-    """Sign data as a JSON Web Token's RS256 does. Raises ValueError, without quoting the key."""
+    """Sign data with an RSA private key, using the RS256 algorithm of JSON Web Tokens.
+
+    Raises ValueError if the key is unusable. The error message never contains the key.
+    """
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import padding, rsa

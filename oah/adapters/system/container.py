@@ -18,11 +18,17 @@ from oah.core.policy.fleet.container_limits import Limited, Supply
 _UNLIMITED_BYTES = 2**62
 """The value from which a memory limit counts as absent. cgroup v1 shows no limit as a number close to 2**63."""
 _NODE_MEMORY_SHARE = 0.1
-"""The share of a node's memory that is left to the kubelet's threshold, if the node is smaller than the limit."""
+"""The fraction of a node's memory that is kept free to avoid an eviction by the kubelet.
+
+It applies only if the cgroup's memory limit is at least as large as the node's memory.
+"""
 
 
 class CgroupContainer:
-    """Implements `Container`. Limits can change at any time, so each call reads them."""
+    """Reports the memory, processes and disk space that a worker's container has left. Implements `Container`.
+
+    Limits can change at any time, so each call reads them again.
+    """
 
     def __init__(
         self,
@@ -58,7 +64,7 @@ class CgroupContainer:
         return _find_tightest([visible, *_read_each(self._probe_tasks, self._visible_roots)])
 
     def disk(self) -> Supply | None:
-        """Return the space on the fullest disk. A disk without free inodes has none."""
+        """Return the space on the fullest disk, within the pod's quota. A disk without free inodes counts as full."""
         disk = _find_tightest(_read_each(_read_disk, self._directories))
         return disk if disk is None or self._quota is None else self._quota.narrow(disk)
 

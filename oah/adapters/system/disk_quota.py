@@ -1,4 +1,8 @@
-"""Follow a limit that the kubelet enforces by evicting the pod, and that no file system knows of."""
+"""Track a worker pod's disk usage against its Kubernetes limit on ephemeral storage.
+
+The kubelet enforces that limit by evicting the pod. The file system's free space does not reflect the limit, so the
+worker adds up the sizes of its own files.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +19,15 @@ _NODE_THRESHOLD = 0.15
 _MAX_AGE_SECONDS = 10.0
 _MIN_AGE_SECONDS = 0.5
 _MAX_BUSY_SHARE = 0.1
-"""The share of its time that the caller's thread may spend measuring."""
+"""The largest fraction of the calling thread's time that may be spent on measuring the directories."""
 
 
 class DiskQuota:
-    """The space that the pod's `directories` may still use. Not thread-safe.
+    """Tracks how much of the pod's `limit`, in bytes, the files in `directories` leave free. Not thread-safe.
 
-    Measuring reads every directory. In between, all growth of the file system counts as the pod's own. That estimate
-    only brings the next measurement forward, because other pods write to the same disk.
+    A measurement walks every directory, so its result is cached. Between measurements, the usage is estimated by
+    attributing all growth of the file system to this pod. Other pods write to the same disk, so the estimate is never
+    reported. It only triggers an earlier measurement when it nears the limit.
     """
 
     def __init__(self, limit: int, directories: Collection[Path], clock: Clock) -> None:
@@ -35,7 +40,11 @@ class DiskQuota:
         self._pause = 0.0
 
     def narrow(self, disk: Supply) -> Supply:
-        """Return what is left of the file system's supply under the pod's limit and the node's threshold."""
+        """Return the disk space that the pod can still use without being evicted.
+
+        `disk` holds the file system's free and total bytes. The result is the tighter of two amounts: the unused part
+        of the pod's limit, and the free space above the node's eviction threshold.
+        """
         node = Supply(Limited.DISK, max(disk.free - int(disk.total * _NODE_THRESHOLD), 0), disk.total)
         if not self._leaving(disk.total - disk.free).is_short:
             return node  # Even all the files on the disk would fit.
@@ -57,7 +66,10 @@ class DiskQuota:
 
 
 def _sum_blocks(directories: Collection[Path]) -> int:
-    """Add up the allocated bytes as the kubelet does: each inode once, and without other file systems."""
+    """Add up the bytes allocated below the directories, as the kubelet does.
+
+    Each inode counts once. Other file systems that are mounted below a directory are skipped.
+    """
     sizes: dict[tuple[int, int], int] = {}
     pending = [(str(each), each.stat().st_dev) for each in directories if each.is_dir()]
     while pending:

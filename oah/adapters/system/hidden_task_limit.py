@@ -45,7 +45,10 @@ def count_startable_threads(most: int) -> int:
 
 
 class HiddenTaskLimit:
-    """Remembers the results of the probes. Not thread-safe."""
+    """Finds the pod's limit on processes and threads by probing, and caches the result. Not thread-safe.
+
+    A *probe* briefly starts idle threads. If the kernel refuses a thread, the probe has reached the limit.
+    """
 
     def __init__(
         self, probe: Callable[[int], int] = count_startable_threads, monotonic: Callable[[], float] = time.monotonic
@@ -56,7 +59,11 @@ class HiddenTaskLimit:
         self._limit_valid_until = 0.0
 
     def find(self, current: int) -> int | None:
-        """Return the limit if a probe has reached it, given the container's current number of tasks."""
+        """Return the limit on tasks, or None if no probe has recently reached it.
+
+        `current` is the container's number of tasks. A new probe runs if `current` nears the number that is known to
+        fit.
+        """
         if self._monotonic() < self._limit_valid_until:
             return self._proven
         if current + 2 * TASK_RESERVE <= self._proven:

@@ -72,7 +72,10 @@ class HostStatsSampler:
 
 
 def read_disk_usage(directory: Path) -> Usage:
-    """Count the blocks or inodes available to ordinary users, whichever are scarcer."""
+    """Return the used fraction of the disk that holds `directory`, in blocks or inodes, whichever is higher.
+
+    Capacity that is reserved for root does not count as free.
+    """
     try:
         stats = os.statvfs(next(each for each in (directory, *directory.parents) if each.exists()))
     except OSError:

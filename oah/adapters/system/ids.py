@@ -62,5 +62,5 @@ def read_creation_time(identifier: str) -> datetime | None:
 
 @lru_cache(maxsize=1)
 def _leading_digits(number: int) -> str:
-    """Encode all but the last two digits, which consecutive IDs share."""
+    """Encode all but the last two digits of an ID. Consecutive IDs usually share the result, so it is cached."""
     return "".join([_DIGIT_PAIRS[number >> shift & 1023] for shift in range(5 * _LENGTH - 20, -1, -10)])

@@ -30,7 +30,7 @@ def runnable_descendants() -> int:
 
 
 def usable_cpus(cgroups: Iterable[Path]) -> float:
-    """Return the tightest of the CPU affinity and the quotas of these cgroups, but at least one."""
+    """Return how many CPUs this process can use under its CPU affinity and the cgroups' quotas, but at least one."""
     cpus: float = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     for cgroup in cgroups:
         for names in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):

@@ -20,9 +20,10 @@ MAX_BYTES = 64 * 1024
 
 
 class WorkerSecrets:
-    """`UnboundSecrets` that tries the file `<workspace>/NAME`, then the file `NAME`, then the environment.
+    """Looks up the secrets that are configured on a worker. Implements `UnboundSecrets`.
 
-    A workspace's directory has its ID or, if `workspace_name` can look that up, its name.
+    A lookup tries the file `<workspace>/NAME` in `directory`, then the file `NAME`, then `environment`. `<workspace>`
+    is the workspace's ID. If the function `workspace_name` is given, the workspace's name is tried after its ID.
     """
 
     def __init__(

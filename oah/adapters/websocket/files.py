@@ -23,7 +23,7 @@ _RECEIVE_SECONDS = 70
 
 @dataclass(frozen=True, slots=True)
 class RemoteDirectory:
-    """Implements `WritableDirectory` for API processes."""
+    """Lets an API process read and write a session's files through a worker. Implements `WritableDirectory`."""
 
     worker: WorkerReport
     session_id: SessionId

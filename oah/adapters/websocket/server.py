@@ -36,10 +36,7 @@ _library_log.setLevel(logging.ERROR)
 
 
 class WebSocketServer:
-    """Implementation of the server port in `oah.ports.worker_server` on a bound socket.
-
-    Implements `EndpointServer`, which documents the methods.
-    """
+    """Serves HTTP and WebSocket connections on a bound socket. Implements `EndpointServer`."""
 
     def __init__(
         self,

@@ -34,7 +34,7 @@ from oah.errors import AgentError
 
 
 class AcpClient:
-    """Implements `Client` for ACP itself."""
+    """Connection to an agent program that speaks the Agent Client Protocol (ACP). Implements `Client`."""
 
     takes_literal_text = False
 

@@ -32,7 +32,9 @@ By itself, it would retry for minutes. These retries take about 20 seconds, whic
 
 
 class ClaudeClient(DirectClient):
-    """Implements `Client`. The command line names the conversation, so the program must get `arguments`.
+    """Connection to one `claude -p` process. Implements `Client`.
+
+    The command line names the conversation, so the program must get `arguments`.
 
     One prompt can produce several `result` messages, because each subagent's report wakes the model. The response is
     the last result before the program says that it is idle. It says so only with `STATE_EVENTS_ENV`.

@@ -24,7 +24,9 @@ _THREAD_EVENTS = ("turn/started", "turn/completed", "thread/closed")
 
 
 class CodexClient(DirectClient):
-    """Implements `Client`. The session is one thread. Of a subagent's thread, only tool calls and requests count.
+    """Connection to one `codex app-server` process. Implements `Client`.
+
+    The session is one thread. Of a subagent's thread, only tool calls and requests count.
 
     The program is working while any thread has a turn.
     """

@@ -11,7 +11,10 @@ from oah.ports.terminal import ExitNotice
 
 
 class PtyProcess:
-    """`AgentProcess` implementation. `tree` lets the worker kill the agent directly if the host fails."""
+    """The worker's handle for an agent process that the PTY host has spawned. Implements `AgentProcess`.
+
+    `tree` lets the worker kill the agent directly if the host fails.
+    """
 
     def __init__(self, agent_id: str, tree: Tree, terminal: PtyTerminal) -> None:
         self._agent_id = agent_id

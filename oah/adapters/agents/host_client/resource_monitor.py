@@ -82,7 +82,10 @@ class _Account:
 
 
 class ProcResourceMonitor:
-    """`ResourceMonitor` implementation. `kill` receives an agent ID and must not block."""
+    """Measures sessions' processes through /proc, and enforces their limits. Implements `ResourceMonitor`.
+
+    `kill` receives an agent ID and must not block.
+    """
 
     def __init__(self, limits: ResourceLimits, kill: Callable[[str], object]) -> None:
         self._limits = limits

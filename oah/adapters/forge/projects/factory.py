@@ -27,7 +27,10 @@ _APP_TOKEN_SECONDS = 55 * 60
 
 
 class HttpProjects:
-    """Implements `Projects`. Thread-safe. Its projects share cached responses and rate limits."""
+    """Creates API clients for repositories on GitHub, Gitea, Forgejo and GitLab. Implements `Projects`.
+
+    Thread-safe. The clients share cached responses and rate limits.
+    """
 
     def __init__(self, client: ForgeClient, *, sign: Signer, now: Callable[[], float] = time.time) -> None:
         self._client = client

@@ -44,7 +44,7 @@ _VERSION = re.compile(r"1\.([0-9]{1,4})\.([0-9]{1,4})")
 
 
 class GiteaProject(HubProject):
-    """Implements `Project`."""
+    """API client for one repository on Gitea or Forgejo. Implements `Project`."""
 
     status_field = "status"
     branch_field = "label"

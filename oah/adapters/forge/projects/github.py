@@ -74,7 +74,10 @@ _CONFLICTS = {"CONFLICTING": True, "MERGEABLE": False}
 
 
 class GitHubProject(HubProject):
-    """Implements `Project`. `app_id` and `app_slug` are set for the token of a GitHub App, which has no account."""
+    """API client for one repository on GitHub. Implements `Project`.
+
+    `app_id` and `app_slug` are set for the token of a GitHub App, which has no account.
+    """
 
     status_field = "state"
     branch_field = "ref"

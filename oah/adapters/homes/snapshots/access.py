@@ -30,7 +30,10 @@ _MAX_BYTES_IN_MEMORY = 64 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class BlobSnapshots:
-    """Implements the `Snapshots` port on a blob store. `limit` is the size in bytes of the largest readable file."""
+    """Reads and manages the snapshots of sessions' files in a blob store. Implements `Snapshots`.
+
+    `limit` is the size in bytes of the largest readable file.
+    """
 
     blobs: Blobs
     limit: int

@@ -22,7 +22,10 @@ from oah.ports.blobs import Blobs
 
 @dataclass(frozen=True, slots=True)
 class ArchivedDirectory:
-    """Implements `ReadableDirectory`. Each call scans the archive, holding one blob in memory at a time."""
+    """Reads a session's files from a tar archive in the blob store. Implements `ReadableDirectory`.
+
+    Each call scans the archive, holding one blob in memory at a time.
+    """
 
     blobs: Blobs
     keys: Sequence[str]

@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HostDirectories:
-    """Implements `LocalDirectories`.
+    """Opens sessions' working directories on this host. Implements `LocalDirectories`.
 
     Attributes:
         work: The roots of the directories that belong to sessions: this host's, then the shared one.
@@ -69,7 +69,10 @@ class HostDirectories:
 
 @dataclass(frozen=True, slots=True)
 class LocalDirectory:
-    """Implements `WritableDirectory` as `user`, in a sandbox that includes the resolved paths `own`."""
+    """Reads and writes one session's files on this host. Implements `WritableDirectory`.
+
+    All access runs as `user`, in a sandbox that includes the resolved paths `own`.
+    """
 
     root: Path
     user: AgentUser

@@ -25,7 +25,10 @@ _LATEST_RUNS = 200
 
 
 def read_comparison(connection: Connection, streak: Streak) -> Comparison:
-    """Read the peers' results and the waiting runs, which show whether a streak of failures is its worker's fault."""
+    """Read the facts that show whether a worker is itself the cause of its consecutive failures (`streak`).
+
+    The facts include other workers' results and the queued runs, for the same workspace, pool and profile.
+    """
     of_streak = (runs.c.workspace_id == streak.workspace_id, _is_in_lane(streak))
     waiting = select(runs.c.attempt).where(text(ELIGIBLE), *of_streak)
     attempts = connection.scalars(waiting.limit(2)).all()

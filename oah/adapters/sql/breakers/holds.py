@@ -1,4 +1,4 @@
-"""Hold the sessions that an open breaker covers, and release them again."""
+"""Keep sessions from starting runs while their circuit breaker is open, and lift those holds again."""
 
 from __future__ import annotations
 
@@ -37,7 +37,8 @@ _SAMPLED_SESSIONS = 1_000
 class SessionWait:
     """A session's unfinished runs, and the time from which its delay by breakers is counted.
 
-    `first_held_at` is the result of `policy.discount_unheld_time`.
+    `first_held_at` is the start of the first hold, moved forward by any time in which the session was not held. See
+    `policy.discount_unheld_time`.
     """
 
     session_id: SessionId
@@ -64,7 +65,10 @@ def read_wait(connection: Connection, session_id: SessionId, timestamp: datetime
 
 
 def _has_limited_ancestor(connection: Connection, parent_ids: set[str | None]) -> bool:
-    """Return whether a delay of a child would use up the deadline or the timeout of a run that waits for it."""
+    """Return whether an active run among `parent_ids` or their ancestors has a deadline or a timeout.
+
+    Delaying a child run would use up that ancestor's time.
+    """
     while ids := parent_ids - {None}:
         query = select(runs.c.parent_run_id, runs.c.deadline_at, runs.c.timeout_ms)
         rows = connection.execute(query.where(runs.c.id.in_(ids), text(ACTIVE))).all()
@@ -75,7 +79,7 @@ def _has_limited_ancestor(connection: Connection, parent_ids: set[str | None]) -
 
 
 def describe_candidate(connection: Connection, breaker: Breaker, wait: SessionWait) -> policy.Candidate:
-    """Collect the facts on which a locked breaker decides about a session."""
+    """Collect the facts that decide whether a breaker holds a session. The breaker's row must be locked."""
     return policy.Candidate(
         session_id=wait.session_id,
         delay_end=policy.find_delay_end(wait.runs, wait.first_held_at, breaker.max_delay),
@@ -101,7 +105,7 @@ def _select_queued_sessions(workspace_ids: Collection[str]) -> Select[Any]:
 
 
 def apply_breakers(transaction: Transaction) -> list[SessionId]:
-    """Hold those of the locked sessions that must wait, and return them."""
+    """Put a hold on each locked session that an open breaker must delay, and return the IDs of those sessions."""
     connection = transaction.connection
     active = transaction.hot.active_sessions(list(transaction.sessions))
     locked = decode_readable(session_from_row, transaction.sessions.values())
@@ -130,9 +134,9 @@ def lift_locked_holds(transaction: Transaction) -> None:
 
 
 def _has_other_sessions(connection: Connection, breaker: Breaker, session_id: SessionId) -> bool:
-    """Return whether the breaker holds another session, or will at that session's claim.
+    """Return whether the breaker holds a session other than `session_id`, or will once a worker claims that session.
 
-    Paused sessions count only if this one is paused too, because they then resume together.
+    Paused sessions count only if `session_id` is paused too, because they then resume together.
     """
     c = breaker_holds.c
     held = exists().where(c.breaker_id == breaker.circuit.id, IS_HELD, c.session_id != session_id)
@@ -182,7 +186,7 @@ def _apply_to_session(
 
 
 def _only_publishes(connection: Connection, session_id: SessionId) -> bool:
-    """Return whether the session's next run can do without the model."""
+    """Return whether the session's next run only publishes existing work, and so needs no model provider."""
     queued = select(runs.c.options).where(runs.c.session_id == session_id, text(ELIGIBLE))
     options = connection.scalar(queued.order_by(runs.c.position).limit(1)) or {}
     return bool(options.get("publish", {}).get("skip_agent"))

@@ -55,7 +55,7 @@ _HAS_ACTIVE_RUN = select(runs.c.id).where(runs.c.session_id == breaker_holds.c.s
 
 
 class BreakerRepository(Repository):
-    """Implements `BreakerStore`."""
+    """Stores circuit breakers and their holds on sessions. Implements `BreakerStore`."""
 
     def record_failure(self, failure: Failure) -> bool:
         with self._transaction() as transaction:

@@ -66,7 +66,10 @@ def read_held_runs(connection: Connection, breaker_id: str) -> HeldRuns | None:
 
 
 def read_backoffs(transaction: Transaction, session_ids: Collection[str]) -> dict[SessionId, Backoff]:
-    """Return the type of the `backoff` hold of each given session that has one. The sessions must be locked."""
+    """Return the cause of each session's `backoff` hold: a retry, a sleeping run or a breaker.
+
+    Sessions without that hold are left out. The sessions must be locked.
+    """
     states = transaction.hot.read_queue_states(sorted(session_ids))
     held = {name: decode_holds(state.holds) for name, state in states.items() if state.holds}
     if not held:
@@ -78,7 +81,7 @@ def read_backoffs(transaction: Transaction, session_ids: Collection[str]) -> dic
 
 
 def find_holding_breakers(connection: Connection, session_ids: Collection[str]) -> dict[str, Breaker]:
-    """Return the breaker of each given session that one holds."""
+    """Map each session ID to the breaker that holds the session. Sessions that no breaker holds are left out."""
     if not session_ids:
         return {}
     holds = connection.execute(select(breaker_holds).where(breaker_holds.c.session_id.in_(session_ids), IS_HELD)).all()

@@ -69,7 +69,7 @@ class _ServerDatabase(BusDatabase):
 
 
 class BusRepository:
-    """Implements `BusStore`."""
+    """Gives the event bus its outbox, inbox and other tables in OAH's own database. Implements `BusStore`."""
 
     def __init__(self, database: Database, telemetry: Telemetry) -> None:
         self._database = database

@@ -41,14 +41,14 @@ from oah.adapters.sql.db.text import is_storable
 CoreStatement = Select[*tuple[Any, ...]] | Insert | Update | Delete
 Values = Mapping[str, Any]
 Rows = Callable[[], list[Any]]
-"""Returns a statement's rows as named tuples. The call sends the statement if it is still held back."""
+"""A function that returns a statement's rows as named tuples. The call sends the statement if it is still queued."""
 
 _NOW = now()
 _COMPACT_JSON = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":"))
 
 
 class Statement:
-    """A constant statement. Create it once, as a module's constant.
+    """A SQL statement that is compiled once and reused with new parameters. Create it as a module-level constant.
 
     Pass a function of the dialect's name if the statement needs a dialect's own construct, such as ON CONFLICT.
 
@@ -64,7 +64,7 @@ class Statement:
         return self._statement if isinstance(self._statement, ClauseElement) else self._statement(dialect)
 
     def compile(self, dialect: Dialect, values: Values) -> CompiledStatement:
-        """Return the compiled form for values with these names."""
+        """Compile the statement for the dialect and the parameter names in `values`. The result is cached."""
         expressions = tuple(
             (name, _NOW if isinstance(value, now) else value)
             for name, value in values.items()
@@ -82,7 +82,7 @@ class Statement:
 
 
 class BulkInsert(Statement):
-    """An INSERT of which PostgreSQL gets a whole batch in one statement.
+    """An INSERT that sends a whole batch of rows to PostgreSQL in one statement.
 
     Each statement that is sent costs time in the driver, and lets other threads take the interpreter's lock.
 

@@ -65,7 +65,10 @@ class Database(ABC):
         """Provide the hot-path statements that only read. Each may see a different snapshot."""
 
     def stream(self) -> AbstractContextManager[Statements]:
-        """Provide the statements of `lookup` on connections that submits, dispatch and renewals never wait for."""
+        """Provide the same read-only statements as `lookup`, for event streams.
+
+        Their connections are not needed by submits, dispatch or lease renewals, so a stream cannot delay that work.
+        """
         return self.lookup()
 
     @abstractmethod

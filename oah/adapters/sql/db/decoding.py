@@ -30,7 +30,10 @@ class UnreadableRow(Conflict):
 
 
 def row_decoder(decode: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
-    """Make a function raise `UnreadableRow` for invalid values. The row's first column must identify it."""
+    """Decorate a function that decodes a row, so that an invalid value raises `UnreadableRow`.
+
+    The error names the row by its first column, or by its `id` if the row is a mapping.
+    """
 
     @wraps(decode)
     def checked(row: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:

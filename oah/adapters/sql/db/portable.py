@@ -82,7 +82,7 @@ _RELEASE_KEY = Statement(delete(idempotency_keys).filter_by(workspace_id=bindpar
 
 
 class PortableStatements(ABC):
-    """Implements the parts of `Statements` that need no dialect's own SQL."""
+    """The hot-path statements that SQLite and PostgreSQL share. Implements part of `Statements`."""
 
     @abstractmethod
     def execute_many(self, statement: Statement, batch: Sequence[Values]) -> Rows:

@@ -109,12 +109,12 @@ def decode_object(value: Any) -> Any:
 
 
 def decode_description(value: Any) -> dict[str, Any]:
-    """Decode a JSON object that only describes its row. An invalid one is read as empty."""
+    """Decode a JSON object that does not affect execution, such as labels. An invalid value is read as empty."""
     return decode_or(decode_object, value, None) or {}
 
 
 def decode_objects(value: Any) -> list[dict[str, Any]]:
-    """Decode a JSON list of objects that only describes its row. An invalid one is read as empty."""
+    """Decode a JSON list of objects that does not affect execution. An invalid value is read as empty."""
     return decode_or(lambda items: [{**each} for each in decode_json(items)], value, [])
 
 

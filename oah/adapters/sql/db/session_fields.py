@@ -2,7 +2,8 @@
 
 A *template* holds the fields for the new sessions of a workspace, a schedule, a watch or a change. A release ignores an
 unknown key in a session's options, but refuses one in a template. A template therefore keeps a field that the previous
-release lacks inside `metadata`, as `oah.NAME`. The field's `since` decides that.
+release lacks inside `metadata`, as `oah.NAME`. The field's `since` in `SESSION_FIELDS` shows whether the previous
+release lacks it.
 
 Releases 0.6.0 to 0.8.0 stored the permission level `plan` as `read_only` and a marker. An older release kept the marker
 when it changed the level, so the marker counts only beside `read_only`.

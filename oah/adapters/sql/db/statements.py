@@ -239,7 +239,10 @@ class FencedRow(NamedTuple):
 
 @record
 class SessionQueueState:
-    """A session's highest waiting class and holds, with the database time at which they were read."""
+    """The most urgent class among a session's waiting runs, and the holds that keep the session from starting runs.
+
+    `now_us` is the database time of the read, in microseconds.
+    """
 
     waiting: ReadyClass | None
     held: bool
@@ -327,7 +330,10 @@ class Statements(Protocol):
 
     def release_keys(self, keys: Sequence[IdempotencyKeyRow]) -> None: ...
     def lock_rates(self, workspaces: Sequence[str]) -> tuple[dict[str, int], int]:
-        """Lock the sorted workspaces' rate limits and return their `full_at` and the database time, in microseconds."""
+        """Lock the rate limit rows of the workspaces, which must be sorted.
+
+        Returns the time at which each workspace's token bucket is full again, and the database time, in microseconds.
+        """
         ...
 
     def save_rates(self, full_at: Mapping[str, int]) -> None:

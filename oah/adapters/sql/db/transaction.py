@@ -194,7 +194,10 @@ class HotTransaction:
         return self.defer_events(events)()
 
     def defer_events(self, events: Sequence[NewEvent]) -> Callable[[], list[int]]:
-        """Append events, and return a function that gets their numbers. After the commit, it costs no round trip."""
+        """Append events, and return a function that returns their numbers.
+
+        Calling that function after the commit costs no extra round trip.
+        """
         totals = Counter(event.session_id for event in events)
         by_total = defaultdict(list)
         for session_id, total in totals.items():
@@ -217,7 +220,10 @@ class HotTransaction:
         return list_numbers
 
     def allocate_positions(self, session_ids: Sequence[SessionId]) -> list[int]:
-        """Allocate one queue position for each occurrence of a locked session."""
+        """Allocate a position at the end of the session's queue for each entry of `session_ids`.
+
+        The sessions must be locked. A session that is listed several times gets consecutive positions.
+        """
         totals = Counter(session_ids)
         taken = self.hot.execute_many(_TAKE_POSITIONS, [{"session": each, "count": n} for each, n in totals.items()])
         positions = {row.id: count(row.next_position - totals[row.id]) for row in taken()}
@@ -237,7 +243,7 @@ class HotTransaction:
         self.adjust_queued_counts({(session_id, workspace_id): change})
 
     def adjust_queued_counts(self, changes: Mapping[tuple[SessionId, WorkspaceId], int]) -> None:
-        """Adjust the counts of several sessions in one batch."""
+        """Adjust the queued-run counts of several locked sessions and their workspaces in one batch."""
         for (_, workspace_id), change in changes.items():
             self.queued_deltas[workspace_id] += change
         rows = [{"session": session_id, "change": change} for (session_id, _), change in changes.items()]

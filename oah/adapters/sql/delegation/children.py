@@ -42,7 +42,7 @@ _IS_OPEN = sessions.c.state == SessionState.OPEN.value
 
 
 class DelegationRepository(Repository):
-    """Implementation of `DelegationStore`."""
+    """Stores the named child sessions to which a session delegates tasks. Implements `DelegationStore`."""
 
     def add_child(self, lead: str, name: str, session: Session, parent: ParentAttempt | None) -> SessionId:
         """See `DelegationStore`.

@@ -61,7 +61,7 @@ _BATCH_BYTES = 20_000
 
 
 class MessageWaitRepository(Repository):
-    """Implementation of `MessageWaitStore`."""
+    """Lets a delegating session or its child wait for messages. Implements `MessageWaitStore`."""
 
     def poll(
         self, fence: RunFence, call: str, *, after_turn: bool = False, limit: timedelta | None = None

@@ -63,7 +63,7 @@ _VERDICT_IS_CURRENT = and_(idle_verdicts.c.session_id == sessions.c.id, idle_ver
 
 
 class SessionStorageRepository(Repository):
-    """Implements `SessionStorageStore`."""
+    """Finds the sessions that take up storage, and closes idle sessions. Implements `SessionStorageStore`."""
 
     def read_deployment(self) -> Deployment:
         # The identity is the time at which the first migration created the default workspace.

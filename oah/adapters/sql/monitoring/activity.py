@@ -35,7 +35,7 @@ from oah.ports.store.monitoring.activity import Activity, ActivityBucket, WorkHe
 
 
 class ActivityRepository(Repository):
-    """SQL implementation of `ActivityStore`."""
+    """Summarizes unfinished and recently finished runs. Implements `ActivityStore`."""
 
     def get_activity(self, workspace_id: WorkspaceId | None, interval: timedelta, buckets: int) -> Activity:
         unfinished = (

@@ -60,7 +60,7 @@ _LATEST_ENDINGS = (
 
 
 class ProblemRepository(Repository):
-    """Implements `ProblemStore`."""
+    """Reads the facts from which OAH detects faults that need an operator. Implements `ProblemStore`."""
 
     def read_facts(self, workspace_id: WorkspaceId | None) -> ProblemFacts:
         # A run's dead letter repeats its quarantine.

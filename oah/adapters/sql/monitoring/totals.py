@@ -37,7 +37,7 @@ _OLDEST_WRITE = text(
 
 
 class TotalsRepository(Repository):
-    """SQL implementation of `TotalsStore`."""
+    """Keeps running totals of finished runs and of usage. Implements `TotalsStore`."""
 
     def advance(self, *, margin: timedelta, limit: int) -> bool:
         with self._transaction() as transaction:

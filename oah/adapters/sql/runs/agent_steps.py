@@ -1,4 +1,7 @@
-"""Store an agent's output and its tool and model calls. Each piece of output, start and end is an event."""
+"""Store an agent's output and its tool and model calls.
+
+A session event is written for each piece of output, and for the start and the end of each call.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +65,10 @@ _WRITE_STEPS = BulkInsert(
 
 
 class AgentStepRepository(Repository):
-    """Implements `AgentStepStore`. The rows have no deadline, because the worker enforces their timeout."""
+    """Stores an agent's tool and model calls as steps, and its output as events. Implements `AgentStepStore`.
+
+    The steps' rows have no deadline, because the worker enforces their timeout.
+    """
 
     def record(self, items: Sequence[AgentActivity]) -> Mapping[SessionId, int]:
         fences = {item.fence for item in items}

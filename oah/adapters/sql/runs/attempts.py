@@ -380,7 +380,10 @@ def _apply_settlements(sql: Statements, settlements: Sequence[Settlement]) -> li
 
 
 def _must_merge_report(settlement: Settlement) -> bool:
-    """Return whether the report adds to usage totals or to other attempts. If not, it is written with the outcome."""
+    """Return whether an attempt's report must be merged with the usage totals or with other attempts' reports.
+
+    Any other report is written by the statement that records the attempt's outcome.
+    """
     report = settlement.outcome.report
     return bool(report) and (bool(report.usage) or settlement.fence.attempt > 1 or settlement.retry is not None)
 

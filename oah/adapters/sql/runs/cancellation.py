@@ -28,14 +28,14 @@ from oah.ports.store.protocol import CancelReply, CancelResult
 
 
 class _SessionsNotLocked(Exception):
-    """The tree reaches sessions that the transaction has not locked."""
+    """Some of the runs to cancel belong to sessions that the transaction has not locked."""
 
     def __init__(self, session_ids: set[SessionId]) -> None:
         self.session_ids = session_ids
 
 
 class CancellationRepository(Repository):
-    """Implementation of `CancellationStore`."""
+    """Cancels runs together with their descendant runs. Implements `CancellationStore`."""
 
     def cancel_runs(self, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, by: str) -> list[CancelReply]:
         require_storable(by=by)
@@ -113,10 +113,11 @@ def _cancel_trees(transaction: Transaction, roots: ColumnElement[bool], *, by: s
 
 
 def _find_covered(connection: Connection, roots: Sequence[RunId]) -> dict[RunId, list[RunId]]:
-    """Find the descendants of `roots` that are wakes or tasks of a lead's child, also those below finished runs.
+    """Find the descendants that are cancelled with `roots` even if their own parent run has finished.
 
-    The result maps a root to those of them that are unfinished and not yet stopping. A root that has never had such a
-    descendant is left out.
+    There are two kinds: runs that only deliver messages (wakes), and runs of a session to which work was delegated. The
+    result maps each root to such descendants that are unfinished and not yet stopping. A root that has never had a
+    descendant of either kind is left out.
     """
     c = runs.c
     is_covered = (c.kind == RunKind.WAKE.value) | exists().where(delegations.c.session_id == c.session_id)

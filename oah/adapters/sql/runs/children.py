@@ -150,7 +150,7 @@ def find_children_to_cancel(connection: Connection, parents: Sequence[RunId]) ->
 
 
 def has_open_wait(key: str, *conditions: ColumnElement[bool]) -> ColumnElement[bool]:
-    """Build the condition that a row of `runs` is in a wait whose step has this key in its data."""
+    """Build the SQL condition that a run is waiting, and that its open wait step has `key` in its JSON data."""
     step = run_steps.c
     is_open = (
         step.run_id == runs.c.id,

@@ -1,4 +1,7 @@
-"""Check the fence of an attempt, and update the rows that belong to it. The caller locks the session."""
+"""Check an attempt's fence, and update the session's owner row. The caller locks the session.
+
+A *fence* holds an attempt number and a claim token. It matches only while the run is active with those values.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ _READ_FENCES = Statement(
 
 
 def defer_active_fences(transaction: HotTransaction, fences: Collection[RunFence]) -> Callable[[], set[RunFence]]:
-    """Return a function that gets the given fences whose attempts are still active."""
+    """Queue a query, and return a function that returns the subset of `fences` whose attempts are still active."""
     rows = transaction.hot.execute(_READ_FENCES, runs={fence.run_id for fence in fences})
     return lambda: {_build_fence(row) for row in rows() if row.status in ("running", "waiting_tool")} & set(fences)
 

@@ -18,7 +18,7 @@ from oah.ports.store.monitoring.run_history import HistoryCursor
 
 
 class RunHistoryRepository(Repository):
-    """SQL implementation of `RunHistoryStore`."""
+    """Reads finished runs with their attempts and steps. Implements `RunHistoryStore`."""
 
     def list_ended(
         self, after: HistoryCursor, *, until: datetime, limit: int

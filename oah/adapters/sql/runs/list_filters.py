@@ -128,7 +128,10 @@ def _has_cwd(connection: Connection, cwd: str) -> ColumnElement[bool]:
 def _match_search(
     connection: Connection, table: Table, search: str, workspace_id: WorkspaceId | None, others: Sequence[Any]
 ) -> ColumnElement[bool]:
-    """Match a session also by its runs, and a run also by its session."""
+    """Build the SQL condition for a text search in `sessions` or `runs`.
+
+    A session also matches if one of its runs contains the text. A run also matches if its session contains the text.
+    """
     in_run = _has_text(connection, runs.c.id, runs.c.input, search)
     in_session = _has_text(connection, sessions.c.id, sessions.c.title, search)
     in_session |= sessions.c.caller_key.icontains(search, autoescape=True)

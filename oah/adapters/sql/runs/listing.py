@@ -39,7 +39,7 @@ def in_workspace(workspace_id: WorkspaceId | None) -> ColumnElement[bool]:
 
 @dataclass(frozen=True, slots=True)
 class PageCandidates:
-    """Builds conditions that match a small superset of one page."""
+    """Builds SQL conditions that narrow a list of runs or sessions to a few rows, which include the requested page."""
 
     dialect: str
     workspace_id: WorkspaceId | None

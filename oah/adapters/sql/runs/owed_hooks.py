@@ -23,12 +23,15 @@ from oah.core.model.runs.run import RunError, RunStatus
 _KIND = "hooks"
 _PREFIX = "lane:"
 _SCALING_WINDOW = timedelta(hours=1)
-"""How long uncalled hooks count as work for their pool. The limit matters if no worker serves their profile."""
+"""How long a queued hook call counts as work when its pool is scaled.
+
+Without this limit, a call for a profile that no worker serves would count for ever.
+"""
 _rows = worker_commands.c
 
 
 def add(connection: Connection, owed: OwedHooks) -> None:
-    """Store the hooks in the transaction that ends their run."""
+    """Queue a run's final hook calls. Call this in the transaction that ends the run."""
     subject = owed.subject
     data = {
         "session_id": subject.session_id,

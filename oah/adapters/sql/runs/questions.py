@@ -209,7 +209,10 @@ def _split_at_repeats(items: Sequence[T], run_of: Callable[[T], RunId]) -> Itera
 
 
 def _open_questions(transaction: HotTransaction, requests: Sequence[NewQuestion]) -> dict[RunFence, tuple[int, int]]:
-    """Record the questions of active attempts, and return their step and event numbers. A duplicate has no event."""
+    """Record the questions of active attempts, and return each question's step number and event number.
+
+    A request that repeats the open question's idempotency key gets the existing step and the event number 0.
+    """
     open_waits = {request.fence: defer_open_wait(transaction, request.fence) for request in requests}
     runs = find_fenced_runs(transaction, open_waits)
     numbers: dict[RunFence, tuple[int, int]] = {}

@@ -176,7 +176,7 @@ class ConversationRepository(Repository):
 
 
 def read_continuations(connection: Connection, run_id: RunId) -> dict[int, Continuation]:
-    """Return where a run's attempts took up an interrupted turn, by attempt."""
+    """Return the point from which each of a run's attempts resumed an interrupted turn, by attempt number."""
     c, found = run_steps.c, {}
     statement = select(c.attempt, c.data).where(c.run_id == run_id, c.kind == "system", c.name == CONTINUED_STEP)
     for row in connection.execute(statement):

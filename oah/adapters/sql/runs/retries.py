@@ -78,7 +78,10 @@ def queue_retries(
 
 
 def defer_due_time(transaction: HotTransaction, fence: RunFence) -> Callable[[], DeferredRun | None]:
-    """Return a function that gets the data for enqueuing a deferred run in the broker, or None for another run."""
+    """Queue a query for a run's due time, and return a function that reads the result.
+
+    That function returns the data for scheduling the run in Redis, or None unless the run is queued and deferred.
+    """
     rows = transaction.hot.execute(_READ_DUE_TIME, run=fence.run_id)
 
     def describe() -> DeferredRun | None:

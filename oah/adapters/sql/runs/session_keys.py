@@ -17,7 +17,7 @@ from oah.core.model.ids import SessionId, WorkspaceId
 
 
 def select_latest(workspace_id: WorkspaceId | None, key: str) -> Select[str]:
-    """Select the ID of the key's latest session in one workspace, or in each."""
+    """Select the ID of the latest session that has had `key`. A `workspace_id` of None searches every workspace."""
     scope = select(workspaces.c.id) if workspace_id is None else [workspace_id]
     return select(session_keys.c.session_id).where(session_keys.c.workspace_id.in_(scope), session_keys.c.key == key)
 

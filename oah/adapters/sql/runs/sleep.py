@@ -1,10 +1,14 @@
 """Put waiting runs to sleep, and wake them. The caller locks the session.
 
-A sleeping run is `waiting_tool` without a claim token or an owner row. Recovery starts from owner rows, so no release
-takes it for a lost run. It keeps its `worker_id` only if no other host can restore its session. The session has a
-`backoff` hold without an end, which keeps its queued runs out of the ready sets and which every release can read.
+A *sleeping run* waits for an answer without an agent process or a lease. Its status is `waiting_tool`, and it has no
+claim token or owner row. Recovery starts from owner rows, so no OAH version mistakes it for a lost run. The run keeps
+its `worker_id` only if no other host can restore its session.
 
-Answers, cancels and timeouts are stored as for any waiting run. The leader finds them and takes the next step.
+The session has a `backoff` hold without an end time, which keeps its queued runs from being dispatched. Every OAH
+version can read that hold.
+
+Answers, cancel requests and timeouts are stored as for any waiting run. The leader polls for them, and then requeues or
+ends the run.
 """
 
 from __future__ import annotations
@@ -31,7 +35,7 @@ _IS_LATE = age_us(runs.c.deadline_at) >= 0
 
 
 def fall_asleep(transaction: Transaction, run: Run) -> None:
-    """End the attempt and its ownership, and hold the session."""
+    """Put a waiting run to sleep: end its attempt, delete the owner row and keep the session from starting runs."""
     execute, session = transaction.connection.execute, session_from_row(transaction.sessions[run.session_id])
     portable = session.cwd is None and session.home is not None and session.home.pinned_location is None
     execute(update(runs).filter_by(id=run.id).values(claim_token=None, worker_id=None if portable else run.worker_id))

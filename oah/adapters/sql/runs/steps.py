@@ -30,7 +30,7 @@ from oah.ports.store.runs.steps import MAX_STEPS_PER_RUN, MIN_PROGRESS_INTERVAL,
 
 ACTIVE = ("running", "waiting_tool")
 _RECENT_EVENTS = 32
-"""The number of events in which the last progress is sought. A run can have very many."""
+"""How many of a run's latest events are searched for a progress event. A run can have too many to read them all."""
 
 _STEP_COLUMNS = pick_columns(run_steps, STEP_COLUMNS)
 _OF_RUN = run_steps.c.run_id == bindparam("run")
@@ -240,7 +240,10 @@ def begin_wait(
     by: str,
     timeout: timedelta | None = None,
 ) -> int:
-    """Let a running run wait, and return the event number. With `children` in `data`, it lends out its slot."""
+    """Mark a running run as waiting, open a wait step and return the event number.
+
+    If `data` has the key `children`, the worker is also asked to free the run's slot for other runs.
+    """
     step = insert_step(transaction, run, NewStep(StepKind.WAIT, reason, data=data), timeout)
     if "children" not in data:
         return transitions.wait(transaction, run, {"reason": reason})
@@ -249,7 +252,7 @@ def begin_wait(
 
 
 def _lend_slot(transaction: Transaction, run: Run, step: Step, *, by: str) -> None:
-    """Park the session and queue a command for its worker to lend out the slot."""
+    """Record that the session uses no slot, and queue a command for its worker to free the slot for other runs."""
     assert run.claim_token is not None  # the run is active
     set_parked(transaction, RunFence(run.session_id, run.id, run.attempt, run.claim_token), parked=True)
     command = {"worker_id": run.worker_id, "kind": CommandKind.LEND.value, "given_by": by, "at": now()}

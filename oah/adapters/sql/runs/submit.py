@@ -167,7 +167,7 @@ class SubmitBatch:
         return found if found is not None and found.workspace_id == item.new.workspace_id else None
 
     def _index_keys(self, indexes: Iterable[int]) -> dict[tuple[str, str], int]:
-        """Return the first of the given items that has each idempotency key."""
+        """Map each idempotency key to the index of the first batch item that has it, among the given `indexes`."""
         first_by_key: dict[tuple[str, str], int] = {}
         for index in indexes:
             if (key := self._items[index].key) is not None:

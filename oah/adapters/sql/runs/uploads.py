@@ -26,7 +26,7 @@ _DELETE_WRITTEN = Statement(delete(session_uploads).where(_OF_SESSION, ~_PENDING
 
 
 class UploadRepository(Repository):
-    """Implements `UploadStore`."""
+    """Stores uploaded files until they are saved in their session's directory. Implements `UploadStore`."""
 
     def add(self, session_id: SessionId, upload: Upload) -> None:
         with self._transaction([session_id]) as transaction:

@@ -47,7 +47,7 @@ WHERE r.session_id = ? AND r.status IN ('running', 'waiting_tool') AND r.claim_t
 
 
 class SqliteStatements(SqliteSubmit, SqliteExecution, SqliteOutbox):
-    """Implements `Statements` on one SQLite cursor."""
+    """Runs the hot-path SQL statements on one SQLite cursor. Implements `Statements`."""
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor

@@ -1,1 +1,1 @@
-"""Store the repositories that the leader polls, and its record of their issues and pull requests."""
+"""Store the git repositories that the leader polls, and OAH's records of their issues and pull requests."""

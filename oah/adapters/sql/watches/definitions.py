@@ -25,7 +25,10 @@ _REPOSITORY = select(repositories.c.fields).filter_by(workspace_id=bindparam("wo
 
 
 class WatchRepository(Repository):
-    """Implements `WatchStore`."""
+    """Stores which git repositories are watched, and the progress of their polls. Implements `WatchStore`.
+
+    A *watch* makes the leader poll a repository's server, such as GitHub, for requests, reviews and failed checks.
+    """
 
     def put_watch(self, watch: Watch, *, by: str) -> Watch:
         key = {"workspace_id": watch.workspace_id, "name": watch.name}

@@ -1,4 +1,8 @@
-"""Store threads with a compare-and-set on their version, together with the runs that they start."""
+"""Store threads. A *thread* is OAH's record of one issue or pull request in a watched git repository.
+
+Each write is a compare-and-set on the thread's version. A run that a thread starts is submitted in the same
+transaction.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +63,7 @@ _MARKS = (
 
 
 class ThreadRepository(Repository):
-    """Implements `ThreadStore`."""
+    """Stores OAH's record of each watched issue and pull request. Implements `ThreadStore`."""
 
     def list_active_threads(self, watch: Watch) -> list[Thread]:
         with self._database.read() as connection:
@@ -154,7 +158,10 @@ def _encode_state(thread: Thread) -> Any:
 
 
 def _decode_note(note: Mapping[str, Any]) -> Note:
-    """Decode a note. Up to release 0.6.0, each finding was a note whose text names its line."""
+    """Decode a note, which is a comment or review that waits to be posted.
+
+    Up to release 0.6.0, each finding of a review was a separate note, with the line number in its text.
+    """
     review = note.get("review") and _decode_review(note["review"])
     return Note(note["key"], note["text"], review, note.get("discussion"))
 
@@ -192,7 +199,7 @@ _DECODERS: Mapping[str, Callable[[Any], object]] = {
 }
 """Decoders for a thread's stored fields that can be null or missing.
 
-Release 0.4.0 drops those that it does not know.
+Release 0.4.0 drops the fields that it does not know.
 """
 
 

@@ -29,7 +29,9 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KernelSandbox:
-    """Implements `Sandbox`. `homes` and `work` are the resolved roots of the sessions' directories.
+    """Confines sessions' programs with the kernel's isolation mechanisms. Implements `Sandbox`.
+
+    `homes` and `work` are the resolved roots of the sessions' directories.
 
     `project` is a directory whose hidden paths the mechanism cannot hide from sessions that work in it. `data` is the
     resolved data directory, and `may_move` returns whether sessions' directories may now be moved within it.
