@@ -33,6 +33,8 @@ log = logging.getLogger(__name__)
 BRANCH = "oah/{session}"
 HISTORY_COMMITS = 100
 """How far a worker's clone may be behind a session's base commit."""
+_TEMPORARY_REFS = ("refs/stash", "refs/bisect/", "refs/rewritten/", "refs/worktree/")
+"""Refs that disappear with their stash, bisection, rebase or worktree, and so do not keep a commit safe."""
 _ADD = ("worktree", "add", "--quiet", "--lock", "-f", "-f")
 """The git arguments that add a worktree.
 
@@ -256,7 +258,7 @@ class GitWorktrees:
     def _find_unsaved_work(self, at: Path) -> str | None:
         if self._git(at, "status", "--porcelain=v1", "--untracked-files=normal", "--ignore-submodules=none"):
             return "there are changes that are not committed"
-        if not self._git(at, "for-each-ref", "--count=1", "--contains", "HEAD"):
+        if not self._find_lasting_refs(at, "HEAD"):
             return "there are commits that are not on any branch"
         modules_dir = Path(self._git(at, "rev-parse", "--path-format=absolute", "--git-path", "modules"))
         if modules_dir.is_dir() and self._run(at, ("/bin/sh", "-c", _SUBMODULE_COMMITS, str(modules_dir))):
@@ -269,11 +271,15 @@ class GitWorktrees:
         tip = self._resolve_commit(repo, ref)
         if tip is None:
             return
-        others = self._git(repo, "for-each-ref", "--count=2", "--contains", tip, "--format=%(refname)").split()
-        if [each for each in others if each != ref]:
+        if self._find_lasting_refs(repo, tip) - {ref}:
             self._git(repo, "update-ref", "-d", ref, tip)
         else:
             log.info("keeping branch %s of %s: its commits are on no other branch", branch, repo)
+
+    def _find_lasting_refs(self, directory: Path, commit: str) -> set[str]:
+        """Return up to 100 refs that contain the commit, without those in `_TEMPORARY_REFS`."""
+        refs = self._git(directory, "for-each-ref", "--count=100", "--contains", commit, "--format=%(refname)")
+        return {ref for ref in refs.split() if not ref.startswith(_TEMPORARY_REFS)}
 
     # Running git
 

@@ -131,6 +131,20 @@ def test_incomplete_worktree_is_recreated(trees: GitWorktrees, repo: Path, tmp_p
     assert (at / "first").exists() and git(at, "status", "--porcelain") == ""
 
 
+@pytest.mark.parametrize("ref", ["refs/stash", "refs/bisect/bad", "refs/worktree/mark", "refs/rewritten/onto"])
+def test_temporary_ref_does_not_count_as_saved_work(trees, repo, tmp_path, ref):
+    at = tmp_path / "ses_1"
+    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
+    git(at, "checkout", "-q", "--detach")
+    done = commit(at, "done")
+    for directory in (at, repo):
+        git(directory, "update-ref", ref, done)
+    assert trees.remove(at) == "there are commits that are not on any branch"
+    git(at, "checkout", "-q", "-B", BRANCH)
+    assert trees.remove(at) is None
+    assert git(repo, "rev-parse", BRANCH) == done
+
+
 def test_removal_preserves_uncommitted_and_unmerged_work(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:
     at = tmp_path / "ses_1"
     trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
