@@ -32,6 +32,11 @@ def fingerprint_line(line: str) -> str:
     return " ".join(_WORDS.findall(line[:_MAX_LINE_LENGTH]))
 
 
+def _parse_rows(args: str) -> int:
+    """Return the distance of a cursor movement. Only six digits count, because `int` rejects very long numbers."""
+    return int(args[:6]) if args.isdigit() else 1
+
+
 class ScreenProgress:
     """Detects progress on a full screen from scrolling, reply changes and words not seen recently."""
 
@@ -124,7 +129,7 @@ class StreamProgress:
         match final:
             case "A" | "F":
                 new = self._finish_line()
-                self._above += int(args) if args.isdigit() else 1
+                self._above += _parse_rows(args)
             case "H" | "f" | "d" | "r":
                 new = self._finish_line()
                 self._screen = True
@@ -136,7 +141,7 @@ class StreamProgress:
                 self._screen = final == "h"
             case "B" | "E":
                 new = self._finish_line()
-                self._above = max(0, self._above - (int(args) if args.isdigit() else 1))
+                self._above = max(0, self._above - _parse_rows(args))
             case "G" | "K" | "D" | "J" | "C" | "X" | "P":
                 new = self._finish_line()
                 self._drawing = self._drawing or final in "GD"

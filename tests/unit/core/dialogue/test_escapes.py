@@ -125,6 +125,10 @@ def test_colours_with_sub_parameters_become_plain_ones() -> None:
     assert text(b"\x1b[38:2::1:2:3m\x1b[4:3m\x1b[48:5:9m\x1b[m") == "\x1b[38;2;1;2;3m\x1b[4m\x1b[48;5;9m\x1b[0m"
 
 
+def test_dropped_attribute_does_not_reset_the_others():
+    assert text(b"\x1b[1ma\x1b[58:5:1mb") == "\x1b[1mab"
+
+
 def test_unterminated_control_string_uses_bounded_memory() -> None:
     cleaner = EscapeFilter()
     cleaner.feed(b"\x1b]52;c;")

@@ -82,6 +82,11 @@ def test_a_spinner_with_many_words_stops_being_progress() -> None:
     assert any(seen)
 
 
+@pytest.mark.parametrize("move", "ABEF")
+def test_cursor_move_with_thousands_of_digits_is_no_progress(move):
+    assert not StreamProgress().feed(f"\x1b[{'9' * 5000}{move}")
+
+
 def test_text_between_spinner_frames_is_progress() -> None:
     seen = StreamProgress()
     for n in range(20):
