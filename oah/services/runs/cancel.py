@@ -28,8 +28,6 @@ from oah.services.runs.selection import serialize_selection
 
 MAX_RUNS = 10_000
 """The most runs that one request cancels, without their children."""
-_PAGE_SIZE = 500
-
 PAGE_SIZE = 500
 
 
@@ -64,7 +62,7 @@ def list_cancellable(runs: RunStore, selection: RunSelection) -> list[RunId]:
     found: list[RunId] = []
     cursor = None
     while len(found) <= MAX_RUNS:
-        page = runs.list_runs(replace(selection, status=statuses).page(cursor=cursor, limit=_PAGE_SIZE))
+        page = runs.list_runs(replace(selection, status=statuses).page(cursor=cursor, limit=PAGE_SIZE))
         found += (run.id for run in page.items)
         cursor = page.next_cursor
         if cursor is None and len(found) <= MAX_RUNS:

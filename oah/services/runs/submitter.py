@@ -9,7 +9,7 @@ from datetime import timedelta
 
 from oah.core.model.ids import EpochId, RunId, SessionId
 from oah.core.model.runs.event import Event, EventType
-from oah.errors import Conflict, RequestError
+from oah.errors import Conflict, NotFound, RequestError
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.fleet.commands import InputDelivery
 from oah.ports.store.protocol import AcceptedRun, NewRun, Store
@@ -87,6 +87,9 @@ class RunSubmitter:
         """Submit the text as a new run, at most once, because the active run ended before delivery."""
         try:
             return self.submit(steer.build_fallback_run(run, request))
-        except Conflict:
-            first = self.store.runs.get_run(request, run.workspace_id)  # A concurrent retry created it.
+        except Conflict as conflict:
+            try:
+                first = self.store.runs.get_run(request, run.workspace_id)  # A concurrent retry may have created it.
+            except NotFound:
+                raise conflict from None
             return steer.build_replayed_result(first, self.store.sessions.get_session(first.session_id, None))

@@ -159,6 +159,19 @@ def test_missed_steer_queues_one_run(apis: Deployment) -> None:
     assert [run["id"] for run in client.session_queue(of)] == [live, answer["id"]]
 
 
+def test_missed_steer_reports_that_its_session_has_closed(apis):
+    def close_and_miss():
+        client.close_session(of, cancel=True)
+        return InputDelivery.MISSED
+
+    client, of = apis.client(), session(apis)
+    client.submit(of, "x")
+    apis.start(of)
+    with answering(apis, close_and_miss), pytest.raises(Conflict) as refused:
+        client.steer(of, "late")
+    assert refused.value.code == "session_closed"
+
+
 def test_steer_on_idle_session_queues_run(apis: Deployment) -> None:
     client, of = apis.client(), session(apis)
     answer = client.steer(of, "hello")
