@@ -50,6 +50,16 @@ def runaways(number: int) -> tuple[str, ...]:
     return ("bash", "-c", RUNAWAYS.format(sleep_argument(number)))
 
 
+def test_program_does_not_inherit_a_signal_that_the_worker_ignores(tmp_path):
+    previous = signal.signal(signal.SIGUSR2, signal.SIG_IGN)
+    try:
+        with pty_host(tmp_path) as host:
+            output = read_all(host.spawn(spec("sh", "-c", "echo started; kill -USR2 $$; echo ignored")))
+    finally:
+        signal.signal(signal.SIGUSR2, previous)
+    assert output.split() == [b"started"]
+
+
 def test_a_program_gets_a_terminal_of_its_own_and_no_ignored_signals(host: PtyHostClient) -> None:
     script = (
         "grep -E '^Sig(Ign|Blk)' /proc/self/status; stty size; tty; ps -o pid=,sid=,tpgid= -p $$; env | sort; exit 5"

@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 
 IGNORED_BY_HOST = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGTSTP)
 _ALSO_RESET = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGCHLD, signal.SIGTTIN, signal.SIGTTOU, signal.SIGQUIT)
-_SIGNALS_TO_RESET = (*IGNORED_BY_HOST, *_ALSO_RESET)
+_INHERITED = tuple(number for number in signal.valid_signals() if signal.getsignal(number) is signal.SIG_IGN)
+_SIGNALS_TO_RESET = frozenset((*IGNORED_BY_HOST, *_ALSO_RESET, *_INHERITED))
 
 
 class ForkedChild:
