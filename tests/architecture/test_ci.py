@@ -8,7 +8,7 @@ import sys
 import pytest
 import yaml
 
-from tests.support.plugins.suites import SYSTEM_FOLDERS
+from tests.support.plugins.suites import SLOW_FOLDERS, SYSTEM_FOLDERS
 from tests.support.source import ROOT
 
 
@@ -101,7 +101,27 @@ def test_repeated_failures_are_labelled(tmp_path):
 def test_main_and_slow_suites_divide_the_tests_unless_a_path_is_named(make, arguments, selection):
     _, [command] = make(*arguments)
     assert re.search(r"-m ([a-z ]+)", command)[1].removesuffix(" tests").strip() == selection
-    assert {f"tests/{each}" for each in SYSTEM_FOLDERS} >= set(re.findall(r"--ignore=(\S+)", command))
+    unselected = SYSTEM_FOLDERS + (SLOW_FOLDERS if "not slow" in selection else ())
+    assert {f"tests/{each}" for each in unselected} >= set(re.findall(r"--ignore=(\S+)", command))
+
+
+@pytest.mark.parametrize(
+    ("folder", "marks", "is_in_main"),
+    [
+        ("integration", ["expensive", "journey"], True),
+        ("integration", ["expensive"], False),
+        ("integration", ["release"], False),
+        ("model", ["journey"], False),
+    ],
+)
+def test_folder_and_marks_choose_the_suite(tmp_path, folder, marks, is_in_main):
+    path = tmp_path / "tests" / folder / "test_sample.py"
+    path.parent.mkdir(parents=True)
+    path.write_text("\n".join(["import pytest", *(f"@pytest.mark.{each}" for each in marks), "def test_one(): ..."]))
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.plugins.suites", "--collect-only", "-m", "not slow"]
+    env = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    status = subprocess.run(command, cwd=tmp_path, env=env).returncode
+    assert status == (pytest.ExitCode.OK if is_in_main else pytest.ExitCode.NO_TESTS_COLLECTED)
 
 
 def test_tests_are_compiled_after_the_installation_and_only_before_the_main_suite(ci):

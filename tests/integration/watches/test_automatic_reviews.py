@@ -104,11 +104,12 @@ def test_draft_is_reviewed_once_it_is_ready_and_only_then_if_the_trigger_is_open
 
 
 @every_forge
+@pytest.mark.parametrize("pulls", [3, pytest.param(200, marks=pytest.mark.expensive)])
 @pytest.mark.parametrize(("trigger", "reviews"), [("opened", 0), ("pushed", 1)])
-def test_old_pull_requests_start_nothing_until_a_push(world, trigger, reviews):
+def test_old_pull_requests_start_nothing_until_a_push(world, trigger, reviews, pulls):
     repo = world.forge.create()
     world.watch(repo)
-    old = [repo.open(branch=f"topic{number}") for number in range(200)]
+    old = [repo.open(branch=f"topic{number}") for number in range(pulls)]
     world.poll(3, seconds=600)
     world.watch_with_reviews(repo, trigger)
     repo.comment(old[0], "Any news?")

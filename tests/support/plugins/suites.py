@@ -4,8 +4,8 @@ A test is a `system` test if it needs root, a system package, the npm registry, 
 The tests that `release_group.py` selects run in `make test-release`.
 
 Of the other tests, the `slow` ones run in `make test-slow` and the rest in `make test`. A test is slow if it is in a
-slow folder or marked `expensive`, unless it is a `journey`. A PostgreSQL variant is slow too, except in the contracts
-of dispatch, locks and races. So is a watch's test on a second forge.
+slow folder, or if it is marked `expensive` and is not a `journey`. A PostgreSQL variant is slow too, except in the
+contracts of dispatch, locks and races. So are a watch's test on a second forge, and the broker contract on fakeredis.
 The unit and contract tests that need no server are `quick`, and also run in `make check`.
 """
 
@@ -89,7 +89,7 @@ def pytest_configure(config):
 
 def pytest_itemcollected(item):
     def is_in(folders):
-        return any(item.path.is_relative_to(item.config.rootpath / "tests" / name) for name in folders)
+        return item.nodeid.startswith(tuple(f"tests/{name}/" for name in folders))
 
     variants = set(_fixture_parameters(item))
     needs = {*item.fixturenames, *variants}
@@ -102,11 +102,12 @@ def pytest_itemcollected(item):
             item.add_marker(pytest.mark.agents)
     elif is_in(QUICK_FOLDERS) and not needs & (POSTGRES | REDIS):
         item.add_marker(pytest.mark.quick)
-    is_expensive = is_in(SLOW_FOLDERS) or item.get_closest_marker("expensive")
-    is_repeat = _is_postgres_repeat(item) or _is_forge_repeat(item)
+    is_expensive = item.get_closest_marker("expensive") and not item.get_closest_marker("journey")
+    is_broker_repeat = "fakeredis" in variants and is_in(["contract/broker"]) and not _chooses_its_fixture(item)
+    is_repeat = is_broker_repeat or _is_postgres_repeat(item) or _is_forge_repeat(item)
     if release_group.includes(item.nodeid) if item.get_closest_marker("system") else _is_late_repeat(item):
         item.add_marker(pytest.mark.release)
-    if is_repeat or (is_expensive and not item.get_closest_marker("journey")):
+    if is_repeat or is_expensive or is_in(SLOW_FOLDERS) or item.get_closest_marker("release"):
         item.add_marker(pytest.mark.slow)
 
 
