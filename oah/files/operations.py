@@ -135,7 +135,10 @@ def _split(name: str) -> list[str]:
 
 @contextmanager
 def open_parent(root: str, name: str, *, create_for: Owner | None = None) -> Iterator[tuple[int, str]]:
-    """Yield the directory that holds an entry, and the entry's name in it."""
+    """Yield a descriptor of the directory that holds an entry, and the entry's name in that directory.
+
+    If `create_for` is set, missing directories are created with that owner.
+    """
     *directories, last = _split(name)
     current = os.open(root, _TRAVERSE)
     try:

@@ -70,7 +70,7 @@ class ProjectRecord:
         return self.id.startswith(_read_tokens(Path(self.project))) and os.path.isdir(self.project)
 
     def has_moved_to(self, project: Path) -> bool:
-        """Return whether a directory with the same token is the project itself, and not a copy."""
+        """Return whether `project`, which carries this record's token, is the recorded project and not a copy."""
         status = project.stat()
         if status.st_dev == self.device:
             return status.st_ino == self.inode
@@ -116,7 +116,10 @@ def register(project: Path) -> ProjectRecord:
 
 
 def find_outside(project: Path) -> ProjectRecord | None:
-    """Return the project's record if its data is outside it. Data in `.oah` takes precedence."""
+    """Return the project's record if its data is in the user's state directory.
+
+    Returns None if the project's own `.oah` has data, because that data takes precedence.
+    """
     record = None if holds_data(project / INSIDE) else find_record(project)
     return record if record is not None and record.data_dir.is_dir() else None
 

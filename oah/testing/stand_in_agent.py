@@ -69,7 +69,7 @@ class Conversation:
         self.final_replies: list[str] = []
 
     def add(self, prompt: str) -> None:
-        """Start a run."""
+        """Store the prompt of a new run, and discard the previous run's final replies."""
         self.prompts.append(prompt)
         self.file.write_text(json.dumps(self.prompts))
         self.final_replies.clear()

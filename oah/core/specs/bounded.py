@@ -21,7 +21,10 @@ MAX_ERRORS = 20
 
 
 def _limit_invalid_items(schema: object) -> None:
-    """Make each list and map stop at an invalid item, and wrap it in the function that looks for further ones."""
+    """Change a pydantic core schema so that each list and map stops validating at its first invalid item.
+
+    Each is wrapped in `_list_invalid_items`, which then finds a limited number of other invalid items.
+    """
     if not isinstance(schema, dict | list | tuple):
         return
     if isinstance(schema, dict) and schema.get("type") == "union":

@@ -17,7 +17,10 @@ _Spec = TypeVar("_Spec", bound=Body)
 def validate_table(
     spec: type[_Spec], data: Mapping[str, Any], file: TomlFile, *tables: tuple[str, ...], remedy: str
 ) -> _Spec:
-    """Validate data that was merged from these tables. The error has the line in the first one that sets the field."""
+    """Validate `data`, which was merged from the `tables` of a TOML file, against `spec`.
+
+    Raises InvalidRequest with `remedy` and the invalid field's line in the first table that sets the field.
+    """
     try:
         return spec.model_validate(data)
     except ValidationError as error:
@@ -29,7 +32,10 @@ def validate_table(
 
 
 def refuse_fields_among_variables(file: TomlFile, table: tuple[str, ...], env: object, fields: Collection[str]) -> None:
-    """Raise InvalidRequest for a field that follows the header of the variables, and so has become one of them."""
+    """Raise InvalidRequest if a table's `env` has a variable that is named like one of `fields`.
+
+    TOML reads a field as a variable if it was written below the `env` header by mistake.
+    """
     for name in env if isinstance(env, Mapping) else ():
         if name in fields:
             header = ".".join((*table, "env"))

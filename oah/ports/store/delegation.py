@@ -71,11 +71,11 @@ class DelegationStore(Protocol):
         ...
 
     def record_applied(self, child: Child, digest: str | None) -> None:
-        """Record which change a lead's files had when its worker last inspected them."""
+        """Record the digest of the child's change that the lead's files contain, or None if they contain none."""
         ...
 
     def list_children_to_close(self, lead: SessionId | None) -> list[SessionId]:
-        """List some children whose lead is closed or deleted."""
+        """List one batch of the children whose lead is closed or deleted. A `lead` of None covers all leads."""
         ...
 
     def set_closes_with_lead(self, child: SessionId, *, closes: bool) -> None:
@@ -97,10 +97,13 @@ class MessageWaitStore(Protocol):
     def poll(
         self, fence: RunFence, call: str, *, after_turn: bool = False, limit: timedelta | None = None
     ) -> WaitEnd | Pending:
-        """Advance a wait. The run lends out its slot meanwhile, and has it back when the wait ends.
+        """Begin or continue a run's wait for messages. Return `Pending` until the wait ends.
 
-        A repeated `call` gets the same messages, and its `limit` counts from its first poll. A child does not wait
-        `after_turn`. Raises Conflict `attempt_over`.
+        The run gives up its slot while it waits, and has a slot again when the wait ends. `call` identifies the wait,
+        so a repeated call gets the same messages. `limit` is the longest wait, counted from the call's first poll.
+        `after_turn` means that the agent's turn has ended, in which case a child does not wait.
+
+        Raises Conflict `attempt_over`.
         """
         ...
 

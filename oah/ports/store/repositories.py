@@ -28,7 +28,7 @@ class RepositoryStore(Protocol):
         """Store the session's checkout state, or return False if the fence no longer matches."""
 
     def find_environment_file(self, workspace_id: WorkspaceId, name: str) -> tuple[SessionId, FileCopy] | None:
-        """Return a repository's newest session that has looked for the environment file, and what it found."""
+        """Return the newest session that has looked for a repository's environment file, and its copy of the file."""
 
     def list_served(self, pool: str) -> list[SpareKey]:
         """Return the repository of each of a pool's recent sessions that has checked one out, newest first."""

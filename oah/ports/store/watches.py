@@ -77,7 +77,10 @@ class ThreadStore(Protocol):
         """Return a thread. One that was never saved has version 0."""
 
     def save_thread(self, watch: Watch, thread: Thread, tally: ReviewTally | None = None) -> Thread | None:
-        """Save a thread, and return it with its new version. A completed review is counted with it."""
+        """Save a thread, and return it with its new version.
+
+        If `tally` describes a completed review, the same transaction adds it to the repository's statistics.
+        """
 
     def submit_run(
         self,
@@ -94,5 +97,5 @@ class ThreadStore(Protocol):
     def list_proposals(self, watch: Watch, *, without_agents: Collection[str]) -> list[Proposal]:
         """List the open sessions that have checked out the repository, oldest first. `created` is not filled in.
 
-        A change's sessions are listed whatever their agent is.
+        Sessions whose agent is in `without_agents` are left out, unless they belong to a change.
         """

@@ -58,7 +58,7 @@ def _contain(name: str, act: Callable[[str], Report]) -> Report:
 
 
 def find_wait(error: OahError) -> float | None:
-    """Return the seconds after which a workspace's rate limit admits the run that it has refused."""
+    """Return the seconds to wait before a retry if `error` comes from a workspace's rate limit, or else None."""
     if isinstance(error, LimitReached) and error.code == "rate_limited" and error.retry_after:
         return error.retry_after.total_seconds()
     return None

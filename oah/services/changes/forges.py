@@ -54,7 +54,10 @@ class MemberForges:
         return forge.refresh(known.url) != known.state
 
     def try_refresh(self, task: Task) -> bool:
-        """Refresh a task if this process can reach its forge. Otherwise the worker notices an ended pull request."""
+        """Call `refresh`, but return False if this process cannot read from the forge.
+
+        The worker then finds out whether the pull request has ended. A `publish_paced` error is still raised.
+        """
         try:
             return self.refresh(task)
         except (AgentError, NotFound) as error:

@@ -86,7 +86,10 @@ class ChangeStarter:
                 raise
 
     def apply(self, request: StartRequest, names: Sequence[str], *, dry_run: bool) -> list[Report]:
-        """Apply a valid request to some repositories."""
+        """Start the change in each repository in `names`, and return one report for each.
+
+        The request must already be validated.
+        """
         definitions = self.store.repositories.list_repositories(request.workspace_id)
         watches = {each.name: each for each in self.store.watches.list_watches(request.workspace_id)}
 

@@ -96,7 +96,10 @@ class ChangeSubmitter:
         by: str,
         origin: RunOrigin = RunOrigin.PATTERN,
     ) -> NewRun:
-        """Build a run that only publishes, within the member's limits."""
+        """Build an unsaved run that publishes the session's work without a turn of the agent.
+
+        The run gets the limits of `member`, the change's record of the repository.
+        """
         run = {**member.limits, "input": PUBLISH_INPUT, "publish": {**publish, "skip_agent": True}}
         return self.prepare_run(session, run, by=by, origin=origin)
 

@@ -11,7 +11,7 @@ from oah.ports.blobs import Blobs
 
 
 def list_expired_bases(blobs: Blobs, *, now: float) -> list[str]:
-    """Return the bases that take no more sessions, in the order of their names. Raises Unavailable."""
+    """Return the sorted names of the shared bases that are too old for new sessions. Raises Unavailable."""
     return sorted(base for base in policy.list_bases(blobs.keys(policy.ROOT)) if policy.is_expired(base, now=now))
 
 

@@ -92,7 +92,10 @@ class RecoverOwners:
         return self._carry_out(writes)
 
     def fail_runs(self, owners: Sequence[OwnerRow], error: RunError, *, by: str) -> list[RecoveryResult]:
-        """Fail the runs of a worker that is known to be dead through their own fault, whatever their strategy."""
+        """Fail the runs of these owner rows with `error`, whatever their recovery strategy is.
+
+        The caller must know that their worker is dead, and that the runs caused its death.
+        """
         failing = [replace(each, run_policy=lost_runs.Override(lost_runs.Strategy.FAIL)) for each in owners]
         writes = [self._decide(each, cause=error.code, by=by, announced=False, isolate=False) for each in failing]
         return self._carry_out([replace(each, error=error) for each in writes])
@@ -123,9 +126,10 @@ class RecoverOwners:
         )
 
     def _find_workers_to_isolate(self, workers: Collection[WorkerId], draining: Collection[WorkerId]) -> set[WorkerId]:
-        """Return the workers whose loss takes the last attempt of a run.
+        """Return those of the lost `workers` whose loss uses up a run's last recovery attempt.
 
-        A worker's leases can expire in different passes, so this reads its remaining runs and then its recovered ones.
+        A worker's leases can expire in different passes. This therefore checks the runs that the worker still owns, and
+        then those that were already recovered from it.
         """
         if not workers:
             return set()

@@ -110,7 +110,7 @@ def retry(tools: AttemptTools, operation: Callable[[], T]) -> T:
 
 
 def digest_text(text: str) -> str:
-    """Identify a note or a command."""
+    """Return the SHA-256 digest of a text, in hexadecimal."""
     return hashlib.sha256(text.encode(errors="replace")).hexdigest()
 
 

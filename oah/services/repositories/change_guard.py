@@ -32,7 +32,11 @@ _MAX_PAUSE_SECONDS = 20
 
 
 def continue_checkout(mark: ChangeMark | None, checkout: Checkout | None) -> Checkout | None:
-    """Give a session that replaces an earlier one that session's pull request."""
+    """Return a session's checkout state.
+
+    If the session has none yet and replaces an earlier session of a change, the state starts with the earlier session's
+    pull request, which `mark` names.
+    """
     if checkout is None and mark is not None and mark.pull_request_url is not None:
         return Checkout(base_commit="", pull_request_url=mark.pull_request_url)
     return checkout
@@ -175,7 +179,10 @@ class ChangeGuard:
             raise self._refuse_branch()
 
     def inspect(self, branches: Branches, record: CheckoutRecord, *, pushing: bool) -> None:
-        """Refuse a branch that somebody has created since the checkout, and a push to an ended pull request."""
+        """Raise AgentError if the server has a branch of this name that the change did not create.
+
+        This also records the state of the pull request. With `pushing`, it refuses a push to one that has ended.
+        """
         state = record.state
         reachable = {branches.remote, *branches.history(branches.remote)}
         is_own = self.mark.continues or state.published_commit or not reachable.isdisjoint(pushed_commits(state))
@@ -201,7 +208,10 @@ class ChangeGuard:
             record.warn(f"the change has become empty, so {url} was closed")
 
     def approve_creation(self, record: CheckoutRecord) -> None:
-        """Make sure that a new pull request does not replace an ended one, and wait for its turn."""
+        """Wait until the forge's rate limit allows a new pull request.
+
+        First make sure that the new pull request does not replace a merged or closed one.
+        """
         if (url := record.state.pull_request_url) is not None:
             self._require_open(record, url, self._open().read_state(url))
         self.await_turn("creation")

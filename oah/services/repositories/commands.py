@@ -58,7 +58,10 @@ class RepositoryCommands:
         return path
 
     def restore_setup(self, restore: Callable[[ReportAdditions], bool], *, is_untouched: bool) -> bool:
-        """Let `restore` supply the setup's files, and return whether it did. The setup then counts as done."""
+        """Call `restore` to unpack the cached result of the setup command, and return whether that succeeded.
+
+        After a success, the setup counts as done.
+        """
         self.start_directory()
         generated = self._clone.ignoring_generated(setup=True, is_untouched=is_untouched)
         with self._tools.step("setup", self._repository.setup or "") as data, generated as report_additions:

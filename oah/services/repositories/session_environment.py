@@ -69,7 +69,7 @@ class SessionEnvironment:
         return self._stored.setup is None
 
     def refresh(self) -> None:
-        """Read the file from the server's copy. Raises `environment_invalid` for a mistake in it."""
+        """Read the environment file as the git server has it. Raises `environment_invalid` if it has a mistake."""
         if not self._has_server_file or not (self._definition or self.is_unread):
             return
         remote, definition = self._remote, self._definition
@@ -93,7 +93,7 @@ class SessionEnvironment:
             self._record.update(environment=copy)
 
     def open_trusted_branch(self) -> ServerBranch:
-        """Return the branch that supplies the file."""
+        """Return the git server's branch from which the environment file is read."""
         definition, known = self._definition, self._record.state.environment
         if known is not None and known.ref and not (definition and self._remote.has_fetched()):
             return self._remote.open_branch(known.ref)
@@ -106,7 +106,7 @@ class SessionEnvironment:
         return self._resolve(self._record.state.environment, stored).repository.check
 
     def report_mistakes(self) -> None:
-        """Warn about the parts of the file that have no effect."""
+        """Warn about the parts of the environment file that have no effect or refer to unknown variables."""
         templates = self.current.repository.variables
         for text in self.current.warnings:
             self._tools.warn(text)
@@ -140,7 +140,10 @@ class SessionEnvironment:
         return None
 
     def list_variables(self, *, with_exports: bool = True) -> dict[str, str]:
-        """Return the file's variables and those that the setup has exported, apart from the forbidden ones."""
+        """Return the variables that the environment file sets, apart from the forbidden ones.
+
+        `with_exports` adds the variables that the setup command has exported.
+        """
         repository, known = self.current.repository, self._list_known_variables()
         values = policy.expand(self._drop_forbidden(repository.variables), known)
         if with_exports and repository.setup and repository.setup_exports:

@@ -148,9 +148,10 @@ class ScalingRecorder:
     def record_recommendation(
         self, observation: PoolObservation, decision: Decision, decision_inputs: Mapping[str, Any]
     ) -> None:
-        """Record a decision for a pool without a target, if the desired size has changed.
+        """Record a decision for a pool without a scale target, if the desired size has changed.
 
-        A hold is not a new recommendation: it repeats the current size, which the last one did not change.
+        A decision to hold the current size is skipped. Nothing applies the recommendations for such a pool, so its
+        current size would look like a new recommendation.
         """
         if decision.reason in (Reason.WINDOW_HOLD, Reason.COOLDOWN_HOLD, Reason.BLIND_HOLD):
             return

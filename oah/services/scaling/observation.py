@@ -172,9 +172,10 @@ class PoolObserver:
         return pod_start.summarize_starts(state.starts, lambda pod: timedelta(seconds=now - since[pod, stages[pod]]))
 
     def _block_drained(self, view: PoolView, members: Iterable[Member]) -> PoolView:
-        """Treat a worker that stays after an operator's drain like a cordoned one.
+        """Count the slots of workers that stay after an operator's drain as blocked, if ready runs lack slots.
 
-        The delay excludes workers that are about to exit, or that have just returned to service.
+        A worker counts only once it has been drained for `RETRY_INTERVAL`. That excludes workers that are about to
+        exit, or that have just returned to service.
         """
         signals, slots = view.signals, 0
         for each in members:

@@ -73,7 +73,10 @@ def identify(repository: GitRepository, info: ProjectInfo) -> str:
 
 
 def contain(watch: Watch, error: Exception) -> OahError:
-    """Turn any exception into a polling error. It would otherwise stop the controller, and recovery with it."""
+    """Return an exception from a poll as an `OahError`, and log it if it was unexpected.
+
+    An unexpected exception would otherwise stop the controller, which also runs recovery.
+    """
     if isinstance(error, OahError):
         return error
     log.error("unexpected error while polling repository %s", watch.name, exc_info=error)

@@ -44,5 +44,5 @@ def adopt_session(store: Store, key: MemberKey, session: Session) -> Session:
 
 
 def is_stopped(store: Store, key: MemberKey) -> bool:
-    """Return whether a member's automatic repairs are off."""
+    """Return whether a change's automatic repairs are turned off for the repository that `key` names."""
     return any(each.is_stopped for each in store.changes.list_members(key.workspace_id, key.change, [key.repository]))

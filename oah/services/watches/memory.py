@@ -18,7 +18,11 @@ _LONG_AGO = datetime.min.replace(tzinfo=UTC)
 
 
 class RecentChanges:
-    """The changes in the forge's list. Each item is read until a later change could no longer keep its timestamp."""
+    """Tracks which of the forge's recently updated issues and pull requests must still be read.
+
+    Two updates in quick succession can have the same timestamp. An item is therefore read repeatedly until its update
+    is *settled*: so old that another update would get a later timestamp.
+    """
 
     def __init__(self) -> None:
         self._first_seen: dict[ItemUpdate, datetime] = {}
@@ -54,14 +58,18 @@ class RecentChanges:
         return {each.ref for each in self._first_seen if each not in self._read}
 
     def settle(self, read: Collection[ItemRef], now: datetime, settle_time: timedelta) -> None:
-        """Record the items that a poll at `now` has read."""
+        """Record the items that a poll at `now` has read.
+
+        Their updates become settled if they were first seen at least `settle_time` ago.
+        """
         self._read |= {each for each in self._first_seen if each.ref in read}
         self._settled |= {each for each, at in self._first_seen.items() if each.ref in read and at + settle_time <= now}
 
     def advance(self, cursor: datetime, unread: Collection[ItemRef], now: datetime) -> datetime:
-        """Return the new cursor, which stays behind a change that is not handled.
+        """Return the new cursor, which does not pass the update of any item in `unread`.
 
-        Once all changes are old and settled, it moves so far that the list is empty, also for a new leader.
+        Once all updates are old and settled, the cursor moves past them by more than `OVERLAP`. The forge then lists
+        none of them again, even for a new leader.
         """
         if not self._first_seen:
             return cursor
@@ -113,7 +121,7 @@ class ReadSchedule:
         return [ref for _, ref in sorted((at, ref) for ref, at in self._next_reads.items() if at <= now)]
 
     def find_first_read(self, refs: Iterable[ItemRef]) -> datetime | None:
-        """Return when the first of these items is to be read. One without a time is due at once."""
+        """Return the earliest time at which one of these items is due for a read. Unscheduled items are due at once."""
         return min((self._next_reads.get(each, _LONG_AGO) for each in refs), default=None)
 
     def has_failed(self, ref: ItemRef) -> bool:
@@ -235,7 +243,7 @@ class WatchMemory:
         return self._active_until > now
 
     def keep_active(self, until: datetime) -> None:
-        """Poll at the full rate at least until then."""
+        """Keep polling the repository at the full rate at least until the given time."""
         self._active_until = max(self._active_until, until)
 
     def update_threads(

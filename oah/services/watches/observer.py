@@ -69,7 +69,7 @@ class Observer:
             self.item = requests.address(item, login, self._project.find_assignment(item.ref, login), since=since)
 
     def view(self, thread: Thread, session: SessionFacts, reviewer: SessionFacts, linked: Thread | None) -> ThreadView:
-        """Return the facts that need no request."""
+        """Build the item's view from the facts that are already known, without a request to the forge."""
         return ThreadView(
             thread=thread,
             item=self.item,
@@ -112,7 +112,7 @@ class Observer:
         return self._add_checks(view) if policy.follows_checks(thread, item) and not session.busy else view
 
     def attempt(self, step: str, request: Callable[[], T]) -> T:
-        """Send the requests of a step that has a fallback. See `Setbacks.attempt`."""
+        """Call `request`, and count its failures under the name `step`. See `Setbacks.attempt`."""
         return self._setbacks.attempt(self.item.url, step, request)
 
     def try_optional(self, step: str, request: Callable[[], T]) -> T | None:
@@ -125,7 +125,7 @@ class Observer:
         return None
 
     def find_writers(self, people: Iterable[Person]) -> frozenset[Person]:
-        """Return those who may instruct the agent."""
+        """Return those of `people` who may instruct the agent."""
         return frozenset(filter(self._is_writer, people))
 
     def list_revisions(self, item: Item) -> list[Revision]:

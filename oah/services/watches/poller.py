@@ -121,7 +121,10 @@ class WatchPoller:
         return budget.compute_quiet_interval(self.interval, durations, len(self._memories))
 
     def _take_news(self, now: datetime) -> None:
-        """Note the items that webhooks have named, and the runs that an earlier leader has started."""
+        """Schedule reads of the items that webhooks have named, and keep the watches with a requested run active.
+
+        Both come from SQL, so this includes the runs that an earlier leader has started.
+        """
         for watch_id, ref in self._watches.take_named_items():
             if watch_id in self._memories:
                 self._memories[watch_id].schedule.add_named(ref)
@@ -251,7 +254,10 @@ class WatchPoller:
         )
 
     def _contain(self, watch: Watch, failure: Exception) -> OahError:
-        """Return the error of a whole visit, and note what it says about the forge."""
+        """Convert the failure of a poll or recheck to an `OahError`.
+
+        Also record that the forge is unreachable or has refused the request, unless the cause is a rate limit.
+        """
         error = contain(watch, failure)
         if error.code == "repository_unreachable":
             self._unreachable.add(watch.forge)

@@ -36,7 +36,10 @@ class ReviewTrials:
     submit_run: Callable[[NewRun], AcceptedRun]
 
     def start(self, workspace_id: WorkspaceId, name: str, spec: ReviewTrialSpec, *, by: str) -> AcceptedRun:
-        """Queue the first review of a pull request, with the options of the watch's own. Raises `RequestError`."""
+        """Queue a trial review in a new session, with the options that the watch `name` uses for its reviews.
+
+        The pull request is treated as if it had no earlier review. Raises `RequestError`.
+        """
         preparer = self.preparer
         store = preparer.store
         watch = next((each for each in store.watches.list_watches(workspace_id) if each.name == name), None)

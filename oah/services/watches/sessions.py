@@ -132,7 +132,10 @@ class WatchedSessions:
         return stored[0]
 
     def record_checks(self, watch: Watch, view: ThreadView) -> None:
-        """Keep the checks of one of OAH's pull requests for the table of tasks. During a run, they are not read."""
+        """Store the check counts of an open pull request that OAH follows, for the table of tasks.
+
+        While the session is busy, the checks are not read, so they are stored as unknown.
+        """
         if view.thread.is_surveyed and view.item.state == "open":
             counts = None if view.session.busy else count_checks(view.checks)
             self.store.tasks.record_checks((watch.workspace_id, watch.name, view.item.url), counts)
@@ -155,9 +158,9 @@ class WatchedSessions:
                     self.broker.notify_workers([owner])
 
     def _update_access(self, watch: Watch, item: Item, action: Submit, session_id: SessionId) -> str | None:
-        """Give a session the watch's variables and hosts if they have changed, and return their digest.
+        """Copy the watch's variables and allowed hosts to a session if they have changed, and return their digest.
 
-        Until then, the session keeps the values that an operator has given it.
+        As long as the watch's values stay unchanged, the session keeps any values that an operator has given it.
         """
         session = self.store.sessions.get_session(session_id, watch.workspace_id)
         known = self.reader.read_access(session_id)

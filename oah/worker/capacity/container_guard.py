@@ -108,7 +108,7 @@ class ContainerGuard:
         return any(now - at < _EXIT_SECONDS for at in self._killed_at.values())
 
     def _kill_idle_agents(self) -> bool:
-        """Kill the warm agents, and return whether there were new ones. The evictor then releases their sessions."""
+        """Kill the warm agents, and return whether this call killed any. The evictor then releases their sessions."""
         alive = self._context.resources.loads().keys() - self._killed_at.keys()
         found = False
         for session_id in self._warm_agents.sessions():

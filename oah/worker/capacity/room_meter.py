@@ -39,7 +39,7 @@ class RoomMeter:
     def find_limits(self) -> dict[str, Room]:
         """Return the room of each profile that is limited by memory or by waiting runs, rather than by idle slots.
 
-        That is the room of the workspace with the most waiting runs.
+        Room can differ between workspaces. The result applies to the workspace with the most waiting runs.
         """
         return self._find_limits(self._read_view())
 

@@ -156,7 +156,10 @@ class SpareKeeper:
                 del self._used_at[key]
 
     def _proceed(self) -> None:
-        """Wait while a session needs the worker's time. Raises Abandoned."""
+        """Pause a spare directory's build while the worker is under pressure or an attempt needs its resources.
+
+        Raises Abandoned if the worker is leaving or takes no new sessions.
+        """
         while True:
             if self._is_leaving() or not self._context.takes_new_sessions:
                 raise Abandoned

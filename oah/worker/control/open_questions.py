@@ -30,7 +30,7 @@ class OpenQuestions:
         self._stopping_since: float | None = None
 
     def begin_shutdown(self) -> None:
-        """Start the answer window of every open question."""
+        """Start the *answer window*: the short time in a shutdown during which open questions can still be answered."""
         self._stopping_since = self._context.clock.monotonic()
 
     def __call__(self) -> None:

@@ -70,7 +70,7 @@ class Retirement:
         """The attempts whose changes the session's record covers. None stands for those before a restart."""
 
     def record_activity(self) -> None:
-        """Start the idle time again."""
+        """Restart the timer that measures how long the worker's session has been idle."""
         self._active_at = self._context.clock.monotonic()
 
     def resume_after_restart(self) -> None:

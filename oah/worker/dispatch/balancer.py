@@ -195,7 +195,11 @@ class Balancer:
         most: int,
         weight: int,
     ) -> int:
-        """Return the worker's share of the runs. If it is zero, notify the workers that should take them."""
+        """Return how many of the `shared` ready runs this worker should claim.
+
+        If its share is zero, notify the peers that should take the runs. If they leave the runs waiting for too long,
+        return `most`, the number that this worker can take.
+        """
         now, ready = self._context.clock.monotonic(), sum(shared.values())
         profiles = {lane.profile for lane, _ in shared}
         # The claim may use slots that are not on offer, such as those reserved for subagents.

@@ -92,7 +92,10 @@ class WarmAgentEvictor:
             self.evict(self._ready_session_ids())
 
     def free_disk_space(self) -> timedelta | None:
-        """Evict idle directories. If that is not enough, close a warm agent so that its own become idle."""
+        """Evict idle sessions' directories. If space is still short, close a warm agent to make its session idle.
+
+        Returns the delay before the next pass if neither step helped, or else None.
+        """
         return None if self._context.free_disk_space() or self._close_large_agent() else _FULL_DISK_INTERVAL
 
     def free_disk_space_for_a_start(self) -> None:
@@ -140,7 +143,10 @@ class WarmAgentEvictor:
         return [queued.lane.profile for queued in self._load_ready_sessions()] if len(self.warm_agents) else []
 
     def _hand_over_to_peers(self) -> None:
-        """Release the waiting sessions that a worker with the blob store can restore. In a general outage, none can."""
+        """Evict the warm agents whose queued runs another worker can take, while this worker lacks the blob store.
+
+        Nothing is evicted unless the peers have checked the blob store, because the outage may affect them too.
+        """
         context = self._context
         if not (len(self.warm_agents) and context.preflight and context.preflight.have_peers_checked_blobs()):
             return

@@ -100,7 +100,10 @@ class AgentLauncher:
     given: WeakKeyDictionary[Agent, _Given] = field(default_factory=WeakKeyDictionary)
 
     def begin_spec(self, access: Access, home: PreparedHome | None) -> partial[AgentSpec]:
-        """Fill in the fields that an agent and a command have in common. Raises LeaseError."""
+        """Return a partial `AgentSpec` with the fields that an agent and a repository command have in common.
+
+        Raises LeaseError if the session's lease is lost.
+        """
         fence = access.fence
         deadline = self.leases.deadline(fence.session_id, fence.token)
         if deadline is None:
@@ -332,7 +335,10 @@ class AttemptAgent:
     # --- after a turn ---
 
     def follow(self, result: TurnResult) -> None:
-        """Take note of a finished turn's conversation, which the next process resumes, and of the program's exit."""
+        """Record a finished turn's conversation ID, and whether the agent's processes have all exited.
+
+        The agent's next process resumes that conversation.
+        """
         self._conversation = result.session_ref or self.session_ref
         if result.tree_empty:
             self._has_processes = False
@@ -376,7 +382,10 @@ class AttemptAgent:
 
 
 def _use_own_tools(access: Access, top: str) -> Access:
-    """Point a child's variables at its copy of the user's checkout. The user's `PATH` follows, to find the program."""
+    """Rewrite the paths in a child's variables to point at `top`, its copy of the user's checkout.
+
+    The user's original `PATH` entries follow the rewritten ones, so that the agent program is still found.
+    """
     if (original := access.original) is None:
         return access
     user = access.user and replace(access.user, variables=move_variables(access.user.variables, original, top))

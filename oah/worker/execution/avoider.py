@@ -81,10 +81,10 @@ class Avoider:
     def add_failure(
         self, started: StartedRun, code: str, circuit_id: str | None, move: Callable[[Withdrawal], bool]
     ) -> bool | None:
-        """Count a failure that may be this worker's own.
+        """Count a failure that may be this worker's own fault.
 
-        Returns None unless the worker now avoids the work. Otherwise returns the result of `move`, which tells whether
-        the run goes to a peer.
+        If the worker now leaves such work to its peers, call `move` and return its result, which says whether this run
+        goes to a peer. Otherwise return None.
         """
         run = started.run
         with self._lock:

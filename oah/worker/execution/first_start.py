@@ -32,10 +32,11 @@ class FirstStart:
     spares: SpareKeeper | None
 
     def run(self, timer: PhaseTimer) -> None:
-        """Run the steps in order. Raises AgentError, LeaseError or StepFailed.
+        """Create the clone, and then restore or run its setup. Raises AgentError, LeaseError or StepFailed.
 
-        A spare holds another setup's result. The session gets it only once the server has accepted its credential.
-        None of the repository's commands runs inside the claim's block, whose end removes whatever was not taken.
+        A spare directory holds the result of an earlier setup. The session gets it only once the git server has
+        accepted the session's credential. None of the repository's commands runs while the spare is claimed, because
+        the files that were not taken are removed only when the claim ends.
         """
         workflow, tools = self.workflow, self.tools
         is_vacant = self.clone.is_vacant()  # Only a clone without other files can use a spare, or be shared.

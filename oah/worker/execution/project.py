@@ -77,7 +77,10 @@ class AttemptProject:
                 self._team_instructions.append(self._try(update))
 
     def plan_launch(self, workflow: RepositoryWorkflow) -> ProjectLaunch:
-        """Write the files that the agent's next start needs, and return its additions. Raises AgentError."""
+        """Write the files that the agent's next start needs, and return the project's instructions and variables.
+
+        Raises AgentError.
+        """
         if self._profile.skills_directory:
             self._mirrors.link_skills(self._profile.skills_directory)
         networks = self._tools.access.networks

@@ -80,7 +80,10 @@ class Repositories:
             self.spares.admit(session)
 
     def open_source(self, control: AttemptControl) -> CheckoutSource | None:
-        """Return the source that replaces a damaged base of the session's repository. Nothing is contacted yet."""
+        """Return a source that clones the repository if a restore finds the session's shared base damaged.
+
+        Returns None if the session has no repository. The git server is not contacted yet.
+        """
         if self.adapters is None or control.access.session.repository is None:
             return None
         return AttemptCheckoutSource(self.adapters, control)
@@ -273,7 +276,11 @@ class AttemptRepository:
         )
 
     def set_up(self) -> None:
-        """Run the setup if it is needed. A first start has already done that, but not with a lead's files."""
+        """Run the repository's setup if it is needed.
+
+        This is skipped after `FirstStart`, which has already run the setup. A child is the exception, because it has
+        received its lead's files since then.
+        """
         if self._start is None or self._is_child:
             self.workflow.set_up(None, lost_directories=self._lacks_directories)
 
@@ -287,7 +294,10 @@ class AttemptRepository:
         return self._project.plan_launch(self.workflow)
 
     def _complete_files(self) -> None:
-        """Copy the other repositories, and run the setup that replaces a damaged base if the files await one."""
+        """Copy the other repositories that the session may read, and finish an incomplete restore.
+
+        A restore is incomplete if its shared base was damaged. The setup then runs again to recreate the missing files.
+        """
         self._project.copy_repositories()
         files = self._files
         if not files.home.awaits_setup:

@@ -243,7 +243,10 @@ class AttemptFiles:
         return ""
 
     def finish(self, outcome: Outcome, session_ref: str | None, *, were_used: bool) -> Outcome:
-        """Add the file warnings to the outcome, and a snapshot if an agent has had access to the files."""
+        """Add the warnings about the session's files to the outcome.
+
+        `were_used` means that an agent has had access to the files. A snapshot is then taken and added too.
+        """
         warnings = self.home.warnings
         if outcome.agent == AgentKind.FRESH and any(each.is_loss for each in warnings):
             outcome = replace(outcome, agent_reason=outcome.agent_reason or "home_lost")

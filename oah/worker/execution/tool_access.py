@@ -58,7 +58,11 @@ class ToolAccess:
         return {"url": url, "headers": {"Authorization": f"Bearer {placeholder}"}}, placeholder
 
     def issue_ticket(self, placeholders: Set[str]) -> Ticket | None:
-        """See `TicketOffice`. The API refuses the key of an attempt that has ended."""
+        """Return a ticket that forwards a tool call to the API, with the run key in place of its placeholder.
+
+        Returns None unless the call has exactly one placeholder, which must be known. The API refuses the key of an
+        attempt that has ended.
+        """
         fence = self._fences.get(min(placeholders)) if len(placeholders) == 1 else None
         if fence is None:
             return None

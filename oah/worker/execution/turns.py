@@ -64,7 +64,11 @@ class TurnRunner:
         delivered: Callable[[AgentMessage, InjectionOutcome], None],
         progressed: Callable[[TurnProgress], None],
     ) -> TurnRequest:
-        """Build a turn's request, with the time that the run has left. A driver may take the last refusal reason."""
+        """Build a turn's request, with the time that the run has left.
+
+        `refusal_reasons` has the user's reasons for refusing tool calls. A driver that passes the last reason to the
+        agent itself removes it from that list.
+        """
         run = control.assignment.started.run
         options = include_local_files(run.options, run.session_id, self.records)
         is_in_delegation = find_lead(control.assignment.started.session) is not None
@@ -161,7 +165,10 @@ class TurnRunner:
 
 
 def join_replies(earlier: TurnResult, latest: TurnResult, options: RunOptions) -> TurnResult:
-    """Put the run's earlier replies before that of a turn that fixed its work, if that reply is plain text."""
+    """Return `latest`, the result of a turn that fixed the run's work, with the `earlier` reply before its own.
+
+    A reply that follows an output schema or is stored as a blob stays unchanged.
+    """
     if not earlier.output or "output_schema" in options or latest.output_blob:
         return latest
     return replace(latest, output=f"{earlier.output}\n\n{latest.output}")

@@ -184,14 +184,18 @@ class ProviderRequests:
     # --- for requests ---
 
     def open(self, routes: Mapping[str, Route]) -> Request:
-        """Begin a request with these placeholders, which lead to one origin."""
+        """Begin metering a request. `routes` maps each placeholder in it to a route, and all routes have one origin."""
         request = Request(self, routes)
         with self._changed:
             self._open[request] = ("", UNKNOWN_USAGE)
         return request
 
     def report(self, request: Request, usage: Usage, model: str) -> None:
-        """Replace a request's usage. It stays with the first model named, which may have been saved with it."""
+        """Replace the usage recorded for an open request.
+
+        The usage stays attributed to the first model that was reported, because part of it may already be stored under
+        that model.
+        """
         with self._changed:
             first_model, earlier = self._open[request]
             self._open[request] = (first_model if earlier else model, usage)
@@ -285,7 +289,10 @@ class ProviderRequests:
         return timedelta(seconds=monotonic - self._clock.monotonic())
 
     def _show_wait(self, request: Request, wait: timedelta) -> None:
-        """Store the end of the longest wait for the run's wait reason, unless the stored one is still right."""
+        """Store in SQL how long the attempt waits for a provider's rate limit, so that the run's wait reason shows it.
+
+        The longest wait among the open requests counts. Nothing is written if its end has barely changed.
+        """
         now = self._clock.monotonic()
         with self._changed:
             if request in self._open:
@@ -318,7 +325,7 @@ class ProviderRequests:
 
 
 class Request:
-    """Implements `Ticket`."""
+    """One request that passes through the worker's proxy. Implements `Ticket`."""
 
     def __init__(self, requests: ProviderRequests, routes: Mapping[str, Route]) -> None:
         self.session_id: str = requests.fence.session_id

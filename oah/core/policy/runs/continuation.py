@@ -55,7 +55,7 @@ def is_asked_to_continue(run: Run) -> bool:
 
 
 def may_continue(run: Run, reason: StartReason, found: OpenTurn, warnings: Iterable[FileWarning]) -> bool:
-    """Return whether the attempt continues the turn that its conversation ends with.
+    """Return whether the attempt continues `found`, the unfinished turn at the end of its conversation.
 
     After a loss of files, the conversation may describe work that is gone, so the agent gets the prompt again.
     """
@@ -93,10 +93,11 @@ def plan_continuation(found: OpenTurn, restored: TurnPosition | None, steps: Ite
 
 
 def reaches_question(answer: Answer, restored: str | None, continuation: Continuation, steps: Iterable[Step]) -> bool:
-    """Return whether the conversation is complete up to the call that an answer is about.
+    """Return whether a woken run's conversation is complete up to the tool call that `answer` is about.
 
     `restored` is the key of the checkpoint that the conversation comes from, or None if it does not come from one. The
-    checkpoint of the sleep follows every call, whatever its timestamp says, and any other checkpoint precedes it.
+    checkpoint taken when the run fell asleep contains every call, whatever its timestamp says. Any other checkpoint is
+    older.
     """
     if restored is not None and answer.checkpoint is not None:
         return restored == answer.checkpoint

@@ -19,7 +19,7 @@ def explain_refusals(reasons: Sequence[str]) -> str:
 
 
 def list_refusal_reasons(steps: Iterable[Step], attempt: int) -> list[str]:
-    """Return the reasons that were given during an attempt."""
+    """Return the reasons that users gave for refusing tool calls during an attempt."""
     answers = (step.data.get("answer", {}) for step in steps if step.attempt == attempt and _is_question(step))
     return [answer["reason"] for answer in answers if "reason" in answer]
 

@@ -39,7 +39,10 @@ class SleepView:
 
 
 def is_due(view: SleepView, after: timedelta) -> bool:
-    """Return whether the run has waited long enough. With `after` at zero, no run sleeps."""
+    """Return whether a run has waited long enough for an approval to fall asleep.
+
+    `after` is the normal delay, which a drain or memory pressure can override. If it is zero, no run sleeps.
+    """
     if not after:
         return False
     if view.draining and view.drain_then is None:

@@ -141,7 +141,10 @@ def _identify_save(home: SessionHome | None) -> tuple[str, int] | None:
 
 
 def classify_disk(home: SessionHome | None, place: str | None, *, is_interrupted: bool) -> Disk:
-    """Compare the disk `place` with a session's record. `is_interrupted` means that it has a lost attempt's files."""
+    """Compare the session's files on the disk `place` with `home`, their record in SQL.
+
+    `is_interrupted` means that the disk has the files of a lost attempt.
+    """
     if home is None or home.place != place:
         return Disk.OBSOLETE
     if home.unsaved:

@@ -23,7 +23,10 @@ _STARTING = "starting"
 
 
 def summarize_starts(starts: Iterable[PodStart], in_stage_for: Callable[[str], timedelta]) -> NewWorkers | None:
-    """Describe a pool by its worst pod, or return None if all of its workers have started."""
+    """Return whether a pool's new pods can start, and the reason for the delay of the worst one.
+
+    `in_stage_for` returns how long the named pod has been in its current stage. Returns None if all pods have started.
+    """
     verdicts = [(in_stage_for(each.pod) >= _PATIENCE[each.stage], each.stage, each.reason, each.pod) for each in starts]
     if not verdicts:
         return None

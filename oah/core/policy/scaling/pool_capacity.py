@@ -78,7 +78,10 @@ def count_missing_suspect_slots(workers: Sequence[WorkerReport], *, ready: int, 
 
 
 def _count_free(worker: WorkerReport, needs: Needs) -> int:
-    """Return the slots that every ready profile could fill or, if none is ready, those that any active one could."""
+    """Return the number of a worker's slots that every profile with a ready run could fill.
+
+    If none of its profiles has a ready run, count the slots that any profile with an active run could fill.
+    """
     if ready := [profile for profile in worker.profiles if profile in needs.ready]:
         return min(map(worker.free_slots_for, ready))
     active = (profile for profile in worker.profiles if profile in needs.active)

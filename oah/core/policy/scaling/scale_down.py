@@ -51,7 +51,7 @@ class Member:
 
     @property
     def idle(self) -> bool:
-        """Whether the worker reports neither a running nor a waiting run, nor a session for its single use."""
+        """Whether the worker reports no running or waiting run. A single-use worker must also have no session."""
         has_session = self.use is not None and self.use.has_session
         return self.report is not None and not (self.report.holds_runs or has_session)
 

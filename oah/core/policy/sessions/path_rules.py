@@ -40,7 +40,10 @@ class Original:
 
 
 def find_original(lineage: Sequence[Session]) -> Original | None:
-    """Return the user's directory of which a session has a copy. `lineage` leads from it to the user's own session."""
+    """Return the user's directory of which a session has a copy, or None if the session has no copy.
+
+    `lineage` lists the session and then its ancestors, ending with the session that the user started.
+    """
     own = lineage[-1]
     path = own.worktree.repo if own.worktree else own.cwd
     if path is None or lineage[0].cwd is not None:
@@ -50,7 +53,10 @@ def find_original(lineage: Sequence[Session]) -> Original | None:
 
 
 def anchor_in_copy(rules: Mapping[str, Any], original: Original | None, top: str) -> Mapping[str, Any]:
-    """Extend the `deny` and `ask` lists with the same rules for the copy at `top`."""
+    """Make the `deny` and `ask` rules for the user's directory also cover the session's copy of it.
+
+    `original` is the user's directory, and `top` is the root of the copy. The existing rules are kept.
+    """
     if original is None:
         return rules
     moved = {
@@ -101,7 +107,10 @@ def _split(path: str) -> _Segments:
 
 
 def _consume(pattern: _Segments, path: _Segments) -> set[_Segments]:
-    """Return the patterns that remain for the files below `path`. An empty one means that all of `path` is covered."""
+    """Match the start of `pattern` against `path`, and return each possible remainder of the pattern.
+
+    The remainders apply to the files below `path`. An empty remainder means that all of `path` is covered.
+    """
     remaining = {pattern}
     for name in path:
         remaining = {rest for each in remaining for rest in _advance(each, name)}

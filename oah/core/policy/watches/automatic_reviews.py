@@ -88,7 +88,10 @@ def start(view: ThreadView) -> Action | None:
 
 
 def withdraw(view: ThreadView) -> Action | None:
-    """Give up a running review for a writer's request, a closed pull request, or a push that gets its own review."""
+    """Abandon the running automatic review if it is no longer wanted.
+
+    That is the case if a writer has asked for work, the pull request has ended, or a later push gets its own review.
+    """
     thread = view.thread
     running = thread.automatic
     if running is None or running.state != "running" or thread.run_id is None:
@@ -113,7 +116,10 @@ def retry(view: ThreadView) -> Action | None:
 
 
 def conclude(thread: Thread) -> Thread:
-    """Return the thread after a review's session has closed."""
+    """Return the thread with its automatic review marked as done, after the review's session has closed.
+
+    A review that was withdrawn becomes due again instead.
+    """
     known = thread.automatic
     if known is None or not thread.has_automatic_run:
         return thread

@@ -27,7 +27,10 @@ def is_halted(view: ThreadView, requests: Sequence[Request]) -> bool:
 
 
 def report_wait(view: ThreadView) -> Record | None:
-    """Give a pull request its status comment once a writer's request waits for a preview."""
+    """Turn on a pull request's status comment if a preview blocks a writer's request.
+
+    A preview is a change's work that no person has asked to publish.
+    """
     rules = view.session.change
     is_waiting = rules is not None and rules.preview is not None and view.thread.is_live and bool(view.requests)
     return Record(replace(view.thread, reports=True)) if is_waiting and not view.thread.reports else None
@@ -61,7 +64,10 @@ def apply_rules(view: ThreadView, action: Submit) -> Submit:
 
 
 def build_run_fields(action: Submit, watch_limits: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields that replace the watch's own: the lower of each limit, and the change's class."""
+    """Return the run fields that override the watch's own for a pull request that a change has opened.
+
+    Each limit is the lower of the change's and the watch's. The run's class is `background`.
+    """
     if action.change is None:
         return {}
     return {**tighten(action.change.limits, watch_limits), "class": RunClass.BACKGROUND}

@@ -123,7 +123,10 @@ def decide(view: ThreadView) -> Action | None:
 
 
 def decide_stop(view: ThreadView) -> Action | None:
-    """Carry out and confirm `/oah stop` from an incomplete view, which has only the writers that are known."""
+    """Return the next action that carries out or confirms `/oah stop`, and ignore all other work.
+
+    The view may be incomplete. It lists only the writers whose access could be checked.
+    """
     confirmations = {each.key for each in view.thread.outbox if each.key.startswith("stopped-")}
     others = frozenset(each.key for each in view.thread.outbox) - confirmations
     stopping = steering.execute_order(view) or steering.stop(view)
@@ -169,7 +172,7 @@ def find_proposal(item: Item, proposals: Sequence[Proposal]) -> Proposal | None:
 
 
 def follows_checks(thread: Thread, item: Item) -> bool:
-    """Return whether checks and conflicts can start a run."""
+    """Return whether a failed check or a merge conflict on this pull request can start a run."""
     return thread.own and thread.is_live and item.state == "open"
 
 

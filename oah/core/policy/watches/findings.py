@@ -120,7 +120,11 @@ def mark_as_fixed(text: str, commit: str | None) -> str:
 
 
 def digest_changes(diffs: Sequence[FileDiff] | None) -> str | None:
-    """Return a value that a rebase or a merge of the base keeps, or None if the forge does not show all changes."""
+    """Return a digest of a pull request's diff that ignores line numbers.
+
+    The digest therefore survives a rebase or a merge of the base branch. Returns None if the forge does not show all
+    changes.
+    """
     parts: list[object] = []
     for file in sorted(diffs or (), key=lambda each: each.path):
         lines = [line for hunk in _read_hunks(file.hunks) for line in hunk]

@@ -85,7 +85,10 @@ def fingerprint(passage: Passage) -> str:
 
 
 def is_news(passage: Passage, received: Mapping[str, str]) -> bool:
-    """Return whether a conversation lacks a passage. `received` has the fingerprints of those that it has, by name."""
+    """Return whether the agent's conversation lacks the current version of a passage.
+
+    `received` maps the name of each passage in the conversation to its fingerprint.
+    """
     return not received or (passage.origin != "agent" and received.get(passage.name) != fingerprint(passage))
 
 
@@ -201,7 +204,11 @@ def _mark_edit(passage: Passage) -> str:
 
 
 def _fit(passages: Sequence[Passage], item: Item) -> list[Passage]:
-    """Choose the passages for the prompt. The item's own go first, then descriptions, then the newest."""
+    """Return the passages that fit the prompt's size limit, in their original order.
+
+    Passages of `item` take priority over those of other items. Within each group, descriptions take priority, followed
+    by the newest comments.
+    """
     left = _MAX_BACKGROUND_CHARACTERS
     chosen = set()
     newest_first = reversed(passages)

@@ -31,9 +31,9 @@ def has_duties(thread: Thread) -> bool:
 
 
 def digest_local_state(session: SessionMark | SessionFacts | None, linked: Thread | None) -> str:
-    """Return a value that changes with anything in OAH's own records that a decision depends on.
+    """Return a digest of the state of a thread's session and linked thread, as far as decisions depend on it.
 
-    A working session has events all the time, so it is described by its facts, without the cost.
+    A working session produces events all the time. It is therefore passed as `SessionFacts`, whose usage is ignored.
     """
     if isinstance(session, SessionFacts):
         session = replace(session, usage=UNKNOWN_USAGE, wait=drop_numbers(session.wait), superseded=frozenset())

@@ -77,7 +77,10 @@ class Request:
 
 
 def address(item: Item, login: str, assignment: Labelling | None, *, since: datetime) -> Item:
-    """Make mentions of OAH's login and an assignment to it count as requests, unless they are older than `since`."""
+    """Return a copy of the item in which mentions of `login`, OAH's account, count as requests.
+
+    An `assignment` to that account counts too. Mentions and assignments from before `since` do not count.
+    """
     return replace(
         item,
         comments=tuple(replace(each, addressee=login) if each.created_at >= since else each for each in item.comments),

@@ -136,7 +136,10 @@ def write_missing_verdict(commit: str) -> str:
 
 
 def write_verdict(commit: str, result: RunResult, fixed: Sequence[Comment], *, unfixed: int) -> str:
-    """Write the part of the status that stands for an automatic review that has posted nothing."""
+    """Write the status comment's section for an automatic review that failed or found nothing new.
+
+    `fixed` has the earlier findings that are now fixed. `unfixed` counts those that are neither fixed nor answered.
+    """
     if result.status is not RunStatus.COMPLETED:
         error = _show(result.error or result.status)
         return f"The review of {commit[:12]} did not complete:\n\n{error}\n\n{_HOW_TO_REPEAT}"
@@ -166,7 +169,7 @@ def write_new_base(base: str, thread: Thread) -> str:
 
 
 def write_stalled(turns: int) -> str:
-    """Write the comment that ends the automatic turns."""
+    """Write the comment that says that OAH has stopped trying to fix a failed check or a conflict."""
     return (
         f"OAH has taken {turns} automatic turns, and this pull request still has a failed check or a conflict."
         " It now waits for a review or a `/oah` comment."
@@ -174,7 +177,7 @@ def write_stalled(turns: int) -> str:
 
 
 def write_paused(turns: int) -> str:
-    """Write the comment that ends a long series of reviews."""
+    """Write the comment that says that OAH pauses after answering reviews `turns` times in a row."""
     return (
         f"OAH has answered reviews {turns} times in a row. It pauses, in case a program is writing them."
         " Comment `/oah` to continue with the reviews that are waiting."

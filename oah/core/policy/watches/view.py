@@ -86,7 +86,7 @@ class ThreadView:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """Save the thread, and count the review that has ended with this change."""
+    """Save the thread. If a review has just ended, `tally` has its statistics."""
 
     thread: Thread
     tally: ReviewTally | None = None
@@ -145,7 +145,7 @@ class Execute:
 
 @dataclass(frozen=True, slots=True)
 class RequestReview:
-    """Ask a person to review the pull request, and then save the thread without that duty."""
+    """Ask `login` to review the pull request. Then save `thread`, in which that request is no longer pending."""
 
     login: str
     thread: Thread
@@ -153,7 +153,10 @@ class RequestReview:
 
 @dataclass(frozen=True, slots=True)
 class Resolve:
-    """Resolve a finding's review thread, or else give its comment this text. Then save the thread without that duty."""
+    """Resolve the review thread of a fixed finding. If the forge cannot do that, replace the comment with `text`.
+
+    Then save `thread`, in which this action is no longer pending.
+    """
 
     comment: Comment
     text: str
@@ -192,6 +195,9 @@ def digest(*parts: object) -> str:
 
 
 def respond(thread: Thread, causes: tuple[str, ...], text: str, kind: str = "declined") -> Record:
-    """Handle events with a comment instead of a run."""
+    """Return an action that queues the comment `text` instead of starting a run.
+
+    `causes` has the keys of the events to mark as handled. `kind` is the prefix of the comment's key.
+    """
     note = Note(f"{kind}-{digest(*causes)}", text)
     return Record(replace(thread, active=True, handled=thread.handled + causes, outbox=(*thread.outbox, note)))

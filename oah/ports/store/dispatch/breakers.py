@@ -45,9 +45,10 @@ class BreakerStore(Protocol):
         ...
 
     def lift_holds(self, *, limit: int) -> list[SessionId]:
-        """Release the sessions that need a new decision, in the order of their runs' arrival.
+        """Release up to `limit` sessions whose breaker hold is outdated, in the order of their runs' arrival.
 
-        That is the case if the breaker has closed, or if the session is its trial, is paused or has a changed queue.
+        A hold is outdated if the breaker has closed or has chosen the session for its trial. It is also outdated if the
+        session is paused or its queue has changed.
         """
         ...
 

@@ -55,13 +55,13 @@ class SessionStorageStore(Protocol):
     ) -> Iterator[IdleSession]:
         """Yield the open sessions that are older than `age`, and had no run or reopening during that time.
 
-        All those with a remembered verdict take one query. Without `with_kept`, the ones among them that hold work,
-        are paused or are automated are left out.
+        One query reads all sessions for which `remember` has stored a verdict. Without `with_kept`, such a session is
+        left out if it holds work, is paused or is automated.
         """
         ...
 
     def remember(self, idle: IdleSession, verdict: Verdict) -> None:
-        """Record a verdict, which `find_idle` returns until the session changes."""
+        """Record whether an idle session holds work. `find_idle` returns this verdict until the session changes."""
         ...
 
     def close_unchanged(self, idle: IdleSession) -> bool:

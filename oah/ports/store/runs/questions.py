@@ -102,7 +102,8 @@ class QuestionStore(Protocol):
     def wake_runs(self, *, limit: int, everyone: bool = False) -> list[tuple[SessionId, int]]:
         """Queue sleeping runs that have an answer, and end those that are stopped or past their deadline.
 
-        With `everyone`, the others are queued too. Returns the sessions with their latest event numbers.
+        With `everyone`, sleeping runs without an answer are queued too. Returns the affected sessions with their latest
+        event numbers.
         """
         ...
 

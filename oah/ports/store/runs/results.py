@@ -94,7 +94,10 @@ class UsageStore(Protocol):
         ...
 
     def hold_key(self, digest: str, wait: timedelta) -> None:
-        """Hold the requests with a provider's key. A longer hold remains."""
+        """Delay all requests that use a rate-limited provider key for `wait`.
+
+        `digest` identifies the key. An existing hold that ends later is kept.
+        """
         ...
 
     def find_key_hold(self, digest: str) -> timedelta:

@@ -83,7 +83,7 @@ class ConversationStore(Protocol):
         ...
 
     def end_preferences(self, session_ids: Sequence[SessionId]) -> set[SessionId]:
-        """Let the portable sessions among these start on any host, and return them."""
+        """Remove the host preference of each given session that another host can restore. Return those sessions."""
         ...
 
     def find_borrowed_directories(self) -> set[SessionId]:
