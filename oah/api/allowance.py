@@ -83,7 +83,7 @@ class Allowance:
             return await run_in_threadpool(read)
 
     def get_list_turns(self, holder: Holder) -> asyncio.Semaphore:
-        """Return the semaphore that a workspace's lists share. Use only from the event loop."""
+        """Return the semaphore that limits a workspace's concurrent list requests. Use only from the event loop."""
         return self._lists.setdefault(holder.workspace_id, asyncio.Semaphore(LISTS_PER_WORKSPACE))
 
     def _admit(self, holder: Holder, kind: Hold) -> None:

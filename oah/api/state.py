@@ -90,7 +90,10 @@ class ApiState:
                 self.streams.tailer.unwatch(session_id)
 
     def known_agents(self, wanted: str) -> frozenset[str]:
-        """Collect the profiles that are installed here or that a live worker serves, until `wanted` is among them."""
+        """Return the names of agent profiles that are installed here or that a live worker serves.
+
+        The search stops as soon as it finds the profile `wanted`, so the result may be incomplete.
+        """
         known = frozenset(self.context.profiles())
         with suppress(Unavailable):
             for read in (self.context.broker.list_recent_workers, self.context.broker.list_workers):
@@ -103,7 +106,10 @@ class ApiState:
         return expand_id(self.context.store.short_ids, kind, text, caller.workspace_id)
 
     def expand_run_ids(self, caller: Principal, given: Sequence[str]) -> list[RunId]:
-        """Expand the abbreviations in a short list. Each one costs a query."""
+        """Expand abbreviated run IDs.
+
+        Each abbreviation costs a query, so a list longer than `_MAX_ABBREVIATIONS` is returned unchanged.
+        """
         if len(given) <= _MAX_ABBREVIATIONS:
             given = [self.expand_id(caller, IdKind.RUN, text) for text in given]
         return [RunId(text) for text in given]

@@ -44,9 +44,10 @@ def open_blobs_at(address: str, store: Store) -> Blobs:
 
 
 def choose_request_map(settings: Settings) -> MapRequests:
-    """Overlap the requests to S3, where a run's blobs take a dozen round trips to delete.
+    """Return the `map` function for blob store requests: concurrent for S3, and sequential for other stores.
 
-    Other stores get one at a time. With `database://`, more would take the connections that dispatch needs.
+    On S3, a run's blobs take a dozen round trips to delete. With `database://`, concurrent requests would take the
+    connections that dispatch needs.
     """
     return _map_in_threads if urlsplit(settings.blobs_url or "").scheme == "s3" else map
 

@@ -39,7 +39,10 @@ def build_controller(
     jobs_on_demand: bool = False,
     may_rest: bool = False,
 ) -> Sequence[Component]:
-    """Build the controller's components, including its job runners. `may_rest` suits a server that is mostly idle."""
+    """Build the controller's components, including its job runners.
+
+    With `may_rest`, the leader's duties run less often while there is no work. That suits a mostly idle server.
+    """
     rules = replace(build_controller_config(resources.settings, resources.recovery_overrides()), may_rest=may_rest)
     context = ControllerContext(
         store=resources.store,
@@ -63,7 +66,7 @@ def build_controller(
 
 
 def declare_feature_duties(resources: ProcessResources, rules: ControllerConfig, jobs: JobQueue) -> list[Duty]:
-    """Collect the leader's duties from the features around the queue."""
+    """Collect the leader's periodic duties other than those of the queue itself, such as retention and schedules."""
     return [
         *declare_fleet_duties(resources, rules),
         *declare_problem_duties(resources, rules),

@@ -75,7 +75,7 @@ class EmbeddedServer:
         self._worker.start()
 
     def assign(self, duty: Duty) -> None:
-        """Make the worker serve these pools. Raises OahError if it cannot start."""
+        """Make the worker serve the pools in `duty`, starting it if necessary. Raises OahError if it cannot start."""
         if duty.pools:
             self.start_worker()
         self._assign(duty)

@@ -189,7 +189,10 @@ def build_worker(
 def _find_caller_keys_with_path(
     settings: Settings, find: Callable[[str], CallerKeys | None], session_id: str, *, inherit: bool
 ) -> CallerKeys | None:
-    """Complete the caller's `PATH`. A caller without one gets the worker's."""
+    """Look up the keys of a session's caller with `find`, and return them with the full `PATH` for the agent.
+
+    The worker's `PATH` is added if `inherit` is set or if the caller has no `PATH`.
+    """
     caller_keys = find(session_id)
     return caller_keys and replace(
         caller_keys, path=agent_path(settings, caller_keys.path, inherit=inherit or not caller_keys.path)

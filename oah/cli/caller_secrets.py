@@ -1,6 +1,7 @@
-"""Read the keys that this process's environment gives a session, for a supervisor that has none from a command.
+"""Print the secrets that a session takes from this process's environment.
 
-Standard input has the session's document. Standard output gets `secrets`, or `error` and `hint`, as JSON.
+A supervisor runs this module when no `oah` command has given it the session's secrets. Standard input has the session's
+document. Standard output gets `secrets`, or `error` and `hint`, as JSON.
 """
 
 from __future__ import annotations

@@ -130,7 +130,11 @@ def _refuse_partial_listing(error: OSError) -> None:
 
 
 def _share(target: Path | int, root: os.stat_result, group_mode: int) -> None:
-    """Give the root directory's owner and group their access. Some network file systems map all users to one."""
+    """Give the owner and the group of the store's root directory access to `target`.
+
+    `group_mode` is applied only if the group can write to the root. Permission errors are ignored, because some network
+    file systems map all users to one.
+    """
     with contextlib.suppress(PermissionError):
         if root.st_uid != 0 and os.geteuid() == 0:
             os.chown(target, root.st_uid, -1)

@@ -24,13 +24,11 @@ _INCOMPLETE = "blob_incomplete"
 
 
 class RetryingBlobs:
-    """Wraps a blob store, and retries requests during an outage. Implements `Blobs`.
-
-    Thread-safe.
+    """Wraps a blob store, and retries requests during an outage. Implements `Blobs`. Thread-safe.
 
     Requests block until the outage has lasted for `wait`, or until `stopping` returns true. All calls share that time,
-    so a run with several uploads is delayed only once. `on_outage` receives its first error. Streamed reads and
-    deletions are not retried.
+    so a run with several uploads is delayed only once. `on_outage` is called with the first error of each outage.
+    Streamed reads and deletions are not retried.
     """
 
     def __init__(
@@ -132,10 +130,11 @@ class RetryingBlobs:
 
 
 class StartingBlobs(RetryingBlobs):
-    """The store for work before an agent has started, which another worker can take over.
+    """Wraps the blob store for requests made before an agent starts, when another worker can still take over the run.
 
-    A request gives up as soon as `is_down` confirms that its error is an outage. Otherwise the error concerns only this
-    request, and another worker would meet it too. A download then makes a few attempts, and other requests have `wait`.
+    A request gives up as soon as `is_down` confirms that its error is an outage. Any other error concerns only this
+    request, and another worker would get it too. In that case, a download is tried a few times, and other requests are
+    retried for up to `wait`.
     """
 
     def __init__(

@@ -187,7 +187,7 @@ def _discard(directory: Path, socket_file: Path) -> None:
 
 
 def leave(data_dir: Path) -> None:
-    """Close the remaining connections of a process that is about to exit, and stop the server if it was the last."""
+    """Close this process's connections before it exits, and stop the embedded server if no other client remains."""
     for connection in list(_connections):
         connection.disconnect()  # type: ignore[no-untyped-call]
     stop_if_unused(data_dir)

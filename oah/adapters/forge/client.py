@@ -130,7 +130,7 @@ class ForgeClient:
     def send(
         self, token: str, method: str, url: str, body: dict[str, Any] | None = None, headers: Mapping[str, str] = {}
     ) -> Response:
-        """Return the whole response."""
+        """Send a request, following redirects, and return the response's status, headers and body."""
         key = (urlsplit(url).netloc, _digest(token))
         if (left := self._limited_until.get(key, 0) - self._monotonic()) > 0:
             raise _rate_limit(url, left)
@@ -158,7 +158,7 @@ class ForgeClient:
         return self._quotas.find((urlsplit(url).netloc, _digest(token)))
 
     def count_creations(self, token: str, url: str, seconds: float) -> int:
-        """Return how many objects this client has created with a token within that time, of at most an hour."""
+        """Return how many objects this client has created with a token in the last `seconds`, up to one hour."""
         return self._quotas.count_creations((urlsplit(url).netloc, _digest(token)), seconds)
 
     def take_refusals(self, token: str, url: str) -> set[int]:
@@ -166,7 +166,7 @@ class ForgeClient:
         return self._refusals.pop((urlsplit(url).netloc, _digest(token)), set())
 
     def pass_on_wait(self, token: str, url: str, *, successor: str) -> None:
-        """Give a token the quotas and the wait of the one that it replaces."""
+        """Transfer the quotas and any rate-limit delay of `token` to `successor`, the token that replaces it."""
         host = urlsplit(url).netloc
         self._quotas.pass_on((host, _digest(token)), (host, _digest(successor)))
         for waits in (self._limited_until, self._backoff_seconds):

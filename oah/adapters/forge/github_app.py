@@ -114,7 +114,10 @@ class AppTokens:
         return value
 
     def _take_refusals(self, installation: _Installation, owner: bytes) -> set[int]:
-        """Return the statuses of the token's recent refusals, and discard it if it is no longer valid."""
+        """Return the HTTP statuses with which the forge has refused an installation's token since the last call.
+
+        After a 401, the token is removed from the cache.
+        """
         token = self._tokens.get((installation.url, owner))
         refusals = set() if token is None else self._client.take_refusals(token.value, installation.url)
         if 401 in refusals:

@@ -46,13 +46,13 @@ class Quotas:
             self._creations = [*(each for each in self._creations if each[1] > now - _CREATION_MEMORY), (token, now)]
 
     def count_creations(self, token: Hashable, seconds: float) -> int:
-        """Return the number of objects that a token has created within that time."""
+        """Return the number of objects that a token has created in the last `seconds`."""
         start = self._monotonic() - seconds
         with self._lock:
             return sum(owner == token and at > start for owner, at in self._creations)
 
     def pass_on(self, token: Hashable, successor: Hashable) -> None:
-        """Give a token the quotas and the creations of the one that it replaces."""
+        """Transfer the quotas and the count of created objects from `token` to its replacement, `successor`."""
         with self._lock:
             self._creations = [(successor if owner == token else owner, at) for owner, at in self._creations]
             self._entries |= {

@@ -74,7 +74,10 @@ class Checkpoints:
         return key
 
     def resume(self, key: str, turn: str) -> TurnPosition | None:
-        """Return the position of a checkpoint if it belongs to this turn, and restore its baseline."""
+        """Return how far the turn had progressed at the checkpoint `key`, and restore the baseline of the run's diff.
+
+        Returns None if `key` is not a checkpoint of `turn`.
+        """
         snapshot = self._store.load(key)
         note = snapshot.checkpoint
         if note is None or note.position.turn != turn:
@@ -89,7 +92,11 @@ class Checkpoints:
     def _save_trees(
         self, previous: Mapping[str, Tree], generation: int, rules: HomeRules, *, live: bool
     ) -> tuple[dict[str, Tree], str]:
-        """Return the saved trees, and the text that identifies the baseline among them."""
+        """Save the home, the working directory and the baseline of the run's diff.
+
+        Returns the saved trees by name, and the baseline's identifier. The identifier is empty if no baseline was
+        saved.
+        """
         trees = {HOME: self._save_home(previous.get(HOME), generation, rules, live=live)}
         if WORK in self._trees.paths:
             idle = live and trees[HOME] == previous.get(HOME)

@@ -53,9 +53,12 @@ rm -rf "$partial"
 def copy_ignored(
     user: AgentUser, source: Path, target: Path, paths: Sequence[str], *, limit: int, own: Sequence[Path]
 ) -> list[str]:
-    """Copy the paths, or their newer files, and return those that failed. Raises OSError.
+    """Copy git-ignored `paths` from `source` to `target`, and return the paths that failed. Raises OSError.
 
-    Git ignores them in the target too, whichever rule made the lead ignore them. No agent may be running there.
+    If a path already exists in `target`, only its newer files are copied. All paths are added to the target's
+    `.git/info/exclude`, so git ignores them there too. No agent may be running in `target`.
+
+    `limit` is the maximum total size in bytes. `own` lists the paths that the sandbox of the copy command must include.
     """
     patterns = "".join("/" + re.sub(r"[*?\[\\ ]", r"\\\g<0>", path) + "\n" for path in paths)
     argv = ("/bin/sh", "-c", _COPY, "copy", str(source), str(limit // 1024), PARTIAL_COPY, *paths)

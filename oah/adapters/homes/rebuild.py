@@ -93,7 +93,11 @@ class Rebuild:
         self.omitted: list[str] = []
 
     def replace_content(self, name: str, tree: Tree, directory: Path, rules: TreeRules) -> RebuiltTree:
-        """Return a source for a tree that needs no damaged pack. `directory` is where the tree belongs."""
+        """Replace a tree's damaged chunks, and return a source from which the tree can be restored.
+
+        `directory` is the destination of the restore. It and its sibling directories are searched for replacements
+        first.
+        """
         parts = self._read_parts(tree, directory)
         lost_parts = [reference for reference in tree.manifest if reference not in parts]
         lost_checkout = [reference for reference in lost_parts if is_from_checkout(Chunk.decode(reference).pack)]

@@ -96,7 +96,10 @@ class Recovery:
         return Recovered(missing=self._needed, warnings=self._check("", exact=True, missing=self._needed))
 
     def _is_current(self, name: str) -> bool:
-        """Return whether this copy is the one that the last run left. An interrupted attempt may have added to it."""
+        """Return whether this host's copy of the directory `name` is the one that the session's last run left.
+
+        The copy still counts if an interrupted attempt has added to it.
+        """
         previous = self._previous
         key = previous.snapshot or (previous.archive if name == HOME else " ".join(previous.work))
         only_copy = previous.mode is not HomeMode.ARCHIVED or not previous.is_saved or not key
@@ -151,7 +154,11 @@ class Recovery:
         return Recovered(missing=missing, warnings=warnings + self._trees.restore_archives(archives))
 
     def _check(self, source: str, *, exact: bool, missing: Collection[str] = ()) -> list[FileWarning]:
-        """Return the warnings for starting from `source`, or raise if the session must be held instead."""
+        """Return the warnings about lost or outdated files for a run that starts from `source`.
+
+        `exact` means that `source` has the last run's files. `missing` names the trees of which no copy was found.
+        Raises AgentError `files_missing` if the session must be held instead.
+        """
         host, problem, warnings = self._previous.host or "the forked session", "", []
         if missing:
             problem = f"no snapshot has the {' and '.join(DESCRIPTIONS[name] for name in missing)} from {host}"

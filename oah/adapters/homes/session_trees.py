@@ -82,7 +82,10 @@ class SessionTrees:
             return None
 
     def is_based_on(self, name: str, key: str) -> bool:
-        """Return whether this copy was last saved as `key`, or as a successor that SQL has not recorded."""
+        """Return whether the local directory `name` was last saved as the snapshot `key`.
+
+        A successor of `key` that SQL has not recorded also counts.
+        """
         saved_as = self.saved_as(name)
         return saved_as == key or {saved_as, key} <= set(self._read_lineage(self.paths[name]))
 
@@ -103,9 +106,10 @@ class SessionTrees:
         partial: bool,
         remembered: Snapshot | None = None,
     ) -> SavedSnapshot:
-        """Fill `empty` with the directories and store it. Without `partial`, one failed directory fails the save.
+        """Save the session's directories as a snapshot that builds on the snapshot `parent_key`.
 
-        `remembered` is the record of `parent_key`, if the caller still has it.
+        `empty` supplies all fields of the new snapshot except its trees. Without `partial`, one failed directory fails
+        the save. `remembered` is the record of `parent_key`, if the caller still has it.
         """
         parent = self.store.find_parent(parent_key, remembered)
         last_packs: dict[str, bytes] = {}
@@ -171,7 +175,11 @@ class SessionTrees:
         )
 
     def mark_checkpoint(self, key: str, recorded: str | None) -> None:
-        """Note that this copy was saved as `key`. SQL may name it, `recorded` or any checkpoint between them."""
+        """Record on disk that the local directories were saved as the checkpoint `key`.
+
+        `recorded` is the snapshot key last known to be in SQL. The directories count as current whether SQL later has
+        `recorded`, `key` or any checkpoint between the two.
+        """
         for path in self.paths.values():
             known = self._read_lineage(path)
             lineage = known[known.index(recorded) :] if recorded in known else [recorded or ""]
@@ -250,11 +258,13 @@ class SessionTrees:
     # Removing
 
     def evict(self, key: str, *, current: bool) -> bool:
-        """Remove this copy if the snapshot `key` can replace it, and return whether it was removed.
+        """Remove the local directories if the snapshot `key` can replace them, and return whether they were removed.
 
-        If the copy is the `current` one, its working directory must not have changed since. Agents write to their home
-        as they exit, so changes there are set aside. A closed session gives up the packages and caches that its
-        snapshot left out, but no other directory, because it can be reopened.
+        `current` means that they are the session's latest copy. The working directory must then be unchanged since the
+        snapshot. Agents write to their home as they exit, so changes there are set aside.
+
+        A closed session loses the packages and caches that its snapshot left out. It loses no other directory, because
+        it can be reopened.
         """
         if any(map(is_gathered, self.paths.values())):  # An agent still uses them.
             return False

@@ -203,7 +203,10 @@ class BlobSetupCache:
         return [name for name, refs in reads.items() if policy.has_moved(refs, self.mirrors.read_refs(name))]
 
     def _list_moved_sources(self, name: str) -> list[str]:
-        """Return a changed file for which uv would build a project again, if the network may not allow that."""
+        """Return at most one changed file that would make uv rebuild a project of the cache entry `name`.
+
+        The list is empty unless the session's network is limited to certain hosts, which may prevent the rebuild.
+        """
         if self.hosts is None or not (entry := SetupEntry.read(self.host.blobs, name)).uv_builds:
             return []
         path = find_outdating_change(entry.uv_builds, self._list_changes(entry))
@@ -277,7 +280,10 @@ class BlobSetupCache:
             report_additions(added)
 
     def _outdate_builds(self, name: str, entry: SetupEntry) -> None:
-        """Make changed sources newer than the entry, so that make and Cargo build them. A spare's may be older."""
+        """Touch the source files that differ from the cache entry's commit, so that make and Cargo rebuild them.
+
+        This is needed if the checkout is older than the entry, as a checkout that was prepared in advance can be.
+        """
         offers = list_offers(self._roots[WORK])
         if offers and policy.is_newer(name, than_ns=offers[0].checkout_ns):
             self.clone.touch(self._list_changes(entry))
@@ -384,7 +390,10 @@ def _relocate(values: Sequence[str], moves: Mapping[str, str]) -> Sequence[str]:
 
 
 def _compare(before: _State, after: _State, inputs: frozenset[str]) -> tuple[dict[str, list[str]], dict[str, set[str]]]:
-    """Return the paths that the setup replaced, and all that it wrote. Raises if they would not suit another commit."""
+    """Return the paths that the setup replaced and all paths that it wrote, each by tree.
+
+    Raises PermissionError if the setup made a change that cannot be reused for another commit.
+    """
     if after.git.history != before.git.history:
         raise PermissionError("it changed git's commits, branches, index or submodules")
     if after.tools != before.tools:

@@ -49,7 +49,10 @@ class StoredCheckout:
         return _copy_history(self.base, self.tree, into)
 
     def index_copy(self, top: Path, proceed: Proceed) -> None:
-        """Index git's new checkout of the same commit, so that `SharedCheckouts.share` has little left to do."""
+        """Write the index for `top`, a new git checkout of the same commit as this stored checkout.
+
+        The index leaves `SharedCheckouts.share` little to do. `proceed` is called between steps, and may raise to stop.
+        """
         entries = list(walk(top))
         checkout_ns = _unify_timestamps(top, entries)
         listing = {entry.path: entry for entry in entries}
@@ -80,9 +83,10 @@ class SharedCheckouts:
         url: str,
         compare: CompareCommits | None,
     ) -> int | None:
-        """Give the files one timestamp, upload the content that the base lacks, and return that timestamp.
+        """Upload the content of the new clone `top` that its repository's shared base lacks.
 
-        Does nothing if the clone is too large for a snapshot. Raises the errors of `save_tree`.
+        The clone's files first get one common modification time, which is returned in nanoseconds. If the clone is too
+        large for a snapshot, this does nothing and returns None. Raises the errors of `save_tree`.
         """
         rules = select_shared_files(top, rules)
         entries = list(walk(top, names=rules.exclude, paths=set(rules.ignore)))

@@ -178,7 +178,11 @@ class LocalSpareDirectories:
         SetupEntry.read(self._blobs, entry).unpack(files.setups, self._user, proceed)
 
     def record_claim(self, key: SpareKey, outcome: str, setup: SetupChoice | None) -> None:
-        """Count a claim, and remember the entry that its session needed, if that is known."""
+        """Count a session's attempt to take a spare in the metrics, by `outcome`.
+
+        `setup` is the cached setup that the session needed, if known. It is remembered for the repository's next
+        session.
+        """
         self._telemetry.count(CLAIMS, outcome=outcome)
         if setup is not None:
             self._last_setups[key] = setup
@@ -297,7 +301,10 @@ class _Prefetch:
             raise
 
     def wait_for(self, entry: str, proceed: Proceed) -> Mapping[str, Path] | None:
-        """Return the entry's trees once they are unpacked. Another entry's are deleted, to make room."""
+        """Wait until the cache entry `entry` is unpacked, and return its trees' directories, or None on failure.
+
+        If this thread is unpacking a different entry, those files are deleted to make room, and the result is None.
+        """
         if entry != self.entry:
             self.close()
             return None
@@ -339,7 +346,11 @@ class SpareClaim:
         self._fault: SeedUse | None = None
 
     def fill(self, cleanup: contextlib.ExitStack, *, may_cache: bool) -> None:
-        """Take the repository's spare, or else start to unpack its likely setup. `cleanup` gives either up."""
+        """Take the repository's spare directory, if there is one and it is not outdated.
+
+        Otherwise, with `may_cache`, start to unpack the cached setup that the session probably needs. In both cases, a
+        callback that releases the files is added to `cleanup`.
+        """
         setup = self._spares.choose_setup(self._key)
         self._known = setup.known
         if (spare := self._spares.take(self._key)) is not None:

@@ -83,7 +83,10 @@ class AgentConnection:
         await self._send(h11.EndOfMessage())
 
     async def refuse(self, refusal: Refuse, *, retry: bool = False, phrase: str = "") -> None:
-        """Send an error in a form that the providers' client libraries understand."""
+        """Send an error in a form that the providers' client libraries understand.
+
+        `retry` tells the library whether to repeat the request. `phrase` is the HTTP reason phrase.
+        """
         error = {"type": refusal.code, "code": refusal.code, "message": f"OAH: {refusal.message}"}
         headers = [(b"content-type", b"application/json"), (b"x-should-retry", b"true" if retry else b"false")]
         await self.start_response(refusal.status, headers, phrase)

@@ -46,7 +46,11 @@ _TIMEOUTS = {"timeout": httpx.Timeout(900, connect=30).as_dict()}
 
 @dataclass(frozen=True, slots=True)
 class Upstream:
-    """What all exchanges share. `threads` runs a ticket's blocking methods, and `save_soon` its `save`."""
+    """The dependencies that all proxied requests share.
+
+    A `Ticket` admits one request and records its usage. `threads` runs a ticket's blocking methods. `save_soon`
+    schedules a ticket's `save` in the background.
+    """
 
     client: httpx.AsyncClient
     threads: Executor
@@ -155,7 +159,10 @@ class Exchange:
         return None
 
     async def _relay_output(self, route: Forward, response: httpx.Response, body: ResponseBody) -> None:
-        """Pass on a response that began well. If it ends in a rate limit, the program's own retry is held."""
+        """Stream a response that began without an error to the agent, and record how it ended.
+
+        If it ends in a rate-limit error, the proxy delays the agent program's own retry.
+        """
         keys = self._build_filter(route, response, (key for key in route.keys.values() if not is_ordinary_text(key)))
         try:
             await self._relay(response, body, keys)
@@ -190,7 +197,10 @@ class Exchange:
         return self._search_request(find_model) or (in_path[1].decode() if in_path else "")
 
     def _search_request(self, find: Callable[[bytes], str]) -> str:
-        """Find an option near the start or the end of the body. The conversation between them can be long."""
+        """Apply `find` to the start and then the end of the request body, and return its first non-empty result.
+
+        The middle of the body is skipped, because it holds the conversation, which can be long.
+        """
         for offset in sorted({0, max(self._size - _SPOOL_BYTES, 0)}):
             self._body.seek(offset)
             if found := find(self._body.read(_SPOOL_BYTES)):

@@ -73,9 +73,10 @@ def parse_cost(headers: Mapping[str, str]) -> float | None:
 
 
 class KeyFilter:
-    """Masks keys that a provider repeats, for example in an error. Only a possible start of a key is held back.
+    """Masks API keys that a provider repeats in its response, for example in an error.
 
-    `links` has further texts to replace, each with its replacement.
+    In a stream, only bytes that could be the start of a key are held back. `links` maps URLs in the response to their
+    replacements.
     """
 
     def __init__(self, keys: Iterable[str], links: Mapping[bytes, bytes] | None = None) -> None:

@@ -63,9 +63,8 @@ _BUSY = Refuse(503, "overloaded_error", "the worker's proxy has too many open re
 class ProxyServer:
     """The worker's HTTP proxy for agents' requests, on a loopback port. Implements `Proxy`.
 
-    It serves from its creation until `stop`. Raises AgentError `proxy_failed`.
-
-    `ca_variables` are further variables of the worker that may name a file of trusted certificates.
+    It serves from its creation until `stop`. Raises AgentError `proxy_failed`. `ca_variables` lists environment
+    variables, besides `NODE_EXTRA_CA_CERTS`, that may name a file of trusted certificates.
     """
 
     def __init__(

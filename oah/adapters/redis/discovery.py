@@ -59,7 +59,7 @@ class PrimaryTracker:
         return self._address
 
     def certificate_names(self, host: str) -> list[str]:
-        """Return the names that a node may prove, the likeliest first.
+        """Return the host names to accept in a node's TLS certificate, with the last verified name first.
 
         A managed cluster announces IP addresses, but its certificate has the name in the URL.
         """

@@ -49,7 +49,7 @@ class RedisRegistry:
         return self._recent_reports.refresh()
 
     def list_recent_workers(self) -> Sequence[WorkerReport]:
-        """Return the reports of a reading that is at most five seconds old."""
+        """Return the workers' reports from a cached copy of the registry that is at most five seconds old."""
         return self._recent_reports.get()
 
     def find_workers(self, named: str) -> list[WorkerReport]:
@@ -97,7 +97,10 @@ class RedisRegistry:
         return reply.decode("utf-8", "replace") if isinstance(reply, bytes) else None
 
     def reserve(self, deployment: str, *, held: timedelta, ttl: timedelta) -> str:
-        """Reserve the key prefix and return the deployment that holds it afterwards."""
+        """Reserve the key prefix for `ttl`, and return the deployment that holds it afterwards.
+
+        `held` is how long `deployment` has used the prefix. Of two deployments, the one that has used it longer wins.
+        """
         return self._connection.run_scripts(None, [ScriptCall("reserve", [deployment, as_ms(held), as_ms(ttl)])])[0][1]
 
     def reserved_by(self) -> str | None:
@@ -273,7 +276,10 @@ def _decode_protection(document: dict[str, Any] | None) -> Protection | None:
 
 
 def _decode_room(runs: Any, limit: Any) -> Room:
-    """Decode a profile's room. A later release may name a limit that this one does not know."""
+    """Decode how many more runs of a profile a worker accepts, and the limit that determines that number.
+
+    An unknown limit, which a later release may report, becomes None.
+    """
     return Room(int(runs), next((each for each in Limit if each == limit), None))
 
 

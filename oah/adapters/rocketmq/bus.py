@@ -113,7 +113,10 @@ class RocketMqBusTransport:
             return {source: self._readers[source].poll() for source in wanted}
 
     def _collect(self, batches: dict[_Source, Future[list[LeasedMessage]]]) -> list[StreamEntry]:
-        """Return one broker's batch for each stream, so that its last entry acknowledges all of them."""
+        """Return the entries of the received batches, using only one broker's batch for each stream.
+
+        Acknowledging a stream's last entry then acknowledges all of that stream's returned entries.
+        """
         found: dict[str, list[LeasedMessage]] = {}
         errors = []
         for (stream, broker), batch in batches.items():

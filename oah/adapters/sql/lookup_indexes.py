@@ -37,9 +37,9 @@ def create_lookup_indexes(connection: Connection) -> None:
 
 
 def read_first_matches(connection: Connection, query: Select[Any], limit: int) -> list[str]:
-    """Return up to `limit` values of a query that usually has few.
+    """Return the first column of up to `limit` rows, for a query that usually matches few rows.
 
-    With a plain LIMIT, PostgreSQL would scan the table in the hope of early matches.
+    The query is materialized first. With a plain LIMIT, PostgreSQL would scan the table in the hope of early matches.
     """
     matches = query.cte("matches").prefix_with("MATERIALIZED", dialect="postgresql")
     return list(connection.scalars(select(matches).limit(limit)))

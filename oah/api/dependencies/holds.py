@@ -48,7 +48,7 @@ async def _await_list_turn(request: Request) -> AsyncIterator[None]:
 
 
 class Holds:
-    """A dependency that counts a whole request."""
+    """A FastAPI dependency that counts a request against its workspace's limit on held requests, until it ends."""
 
     def __init__(self, kind: Hold) -> None:
         self.kind = kind

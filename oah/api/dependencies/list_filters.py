@@ -55,7 +55,10 @@ async def parse_list_filter(
     q: Search = None,
     cwd: Cwd = None,
 ) -> ListFilter:
-    """Wait for the workspace's turn to list, and parse the shared filters. Raises `InvalidRequest`."""
+    """Parse the filters that the session and run lists share. Raises `InvalidRequest`.
+
+    The `ListTurn` dependency first waits until the workspace is below its limit on concurrent list requests.
+    """
     now = api_state.context.clock.now()
     return ListFilter(
         search=q and q.strip(),

@@ -101,7 +101,10 @@ def build_openapi(routers: Iterable[APIRouter], version: str) -> dict[str, Any]:
 
 
 def _add_problems(responses: dict[str, Any], problem: dict[str, Any]) -> None:
-    """Declare the errors of a protected route. The route itself may declare a further body for such a status."""
+    """Add the standard error responses to a route that requires authentication.
+
+    If the route declares its own response for one of those statuses, the two are merged. A 422 response is replaced.
+    """
     for code, text in PROBLEMS.items():
         own = responses.get(code) if code != "422" else None  # FastAPI declares its own form of 422.
         if own is None:

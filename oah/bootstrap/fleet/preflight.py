@@ -31,10 +31,10 @@ def build_worker_preflight(resources: ProcessResources, host: AgentHost, worker_
 
 
 def retry_blobs(resources: ProcessResources, preflight: Preflight, stopping: Callable[[], bool]) -> tuple[Blobs, Blobs]:
-    """Return a worker's blob store for saving, which waits out an outage, and for starting, which does not.
+    """Return two retrying wrappers of a worker's blob store: one for saving, and one for starting agents.
 
-    Both stop the worker's claims at their first failure. The default store is a directory on the worker's own disk, and
-    is returned unchanged.
+    The first waits out an outage, and the second does not. Both stop the worker from claiming runs at their first
+    failure. The default store is a directory on the worker's own disk, and is returned unwrapped.
     """
     blobs, clock = resources.blobs, resources.clock
     if preflight.blobs is None:

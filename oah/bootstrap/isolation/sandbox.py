@@ -29,7 +29,10 @@ _log = logging.getLogger("oah.bootstrap.sandbox")  # Log filters may use this re
 
 
 def build_sandbox(settings: Settings, granted: Callable[[], Sequence[Path]] = tuple) -> KernelSandbox | None:
-    """Build the sandbox, or return None if isolation is turned off. `granted` returns further repositories."""
+    """Build the sandbox, or return None if isolation is turned off.
+
+    `granted` returns the repositories that sessions may write to, besides those in the worker's settings.
+    """
     section, data, shared = settings.worker, settings.data_dir, settings.homes_dir
     if section.isolation == "off":
         return None
@@ -121,9 +124,10 @@ def describe_isolation_limits(settings: Settings) -> list[str]:
 
 
 def _list_projects_data(mechanism: Mechanism | None) -> tuple[str, ...]:
-    """Return the directory with the data of the user's projects.
+    """Return the directory with OAH's data for the user's projects, if the sandbox should hide it.
 
-    Landlock closes a hidden path's ancestors, so it gets the path only if that exists outside the temporary directory.
+    Landlock forbids new files in a hidden path's ancestors. With Landlock, the result is therefore empty unless the
+    directory exists and is outside the temporary directory.
     """
     path = os.path.realpath(projects_directory())
     suits_landlock = os.path.isdir(path) and not is_within(path, os.path.realpath(tempfile.gettempdir()))

@@ -70,10 +70,13 @@ class ProgramGate:
         return program.mismatch
 
     def _check_behaviour(self, profile: Profile, program: ProgramInfo) -> str | None:
-        """Run the mock model check, unless this version has passed it with this profile.
+        """Check the program against the mock model, and return the reason not to serve its profile, or None.
 
-        A timeout may be due to load, and a user can answer a new dialog. So only a wrong result withdraws a profile,
-        unless the profile that it supersedes can take its place. That failure is remembered for a while.
+        The check is skipped if this version has passed it with this profile. Normally only a wrong result withdraws a
+        profile, because a timeout may be due to load and a user can answer a new dialog.
+
+        If the profile supersedes another one that can take its place, any failure within the time limit withdraws it.
+        Such a failure is cached for a while.
         """
         identity = repr((program.version, profile.argv, profile.env, profile.tables))
         marker = self._passes / f"{profile.name}-{hashlib.sha256(identity.encode()).hexdigest()[:16]}"

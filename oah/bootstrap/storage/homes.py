@@ -25,7 +25,10 @@ from oah.worker.capacity.disk_eviction import DiskEviction
 
 
 def build_home_directories(settings: Settings, granted: Callable[[], Sequence[Path]] = tuple) -> HomeDirectories:
-    """Build this host's directory configuration. `granted` returns further repositories for worktrees."""
+    """Build this host's directory configuration.
+
+    `granted` returns the repositories that may have worktrees, besides those in the worker's settings.
+    """
     section = settings.worker
     sandbox = build_sandbox(settings, granted)
     return HomeDirectories(

@@ -18,7 +18,10 @@ from oah.settings import Settings
 
 
 def build_spares(resources: ProcessResources, worker_id: str) -> LocalSpareDirectories:
-    """Build a worker's spare directories. Even without spares, new sessions unpack their setups there."""
+    """Build the manager of a worker's spares, which are checkouts and setup results prepared for future sessions.
+
+    It is needed even if spares are turned off, because new sessions unpack their cached setups in its directories.
+    """
     settings = resources.settings
     section, roots, checkouts = settings.worker, build_home_directories(settings), build_checkouts(settings)
 

@@ -31,7 +31,10 @@ def build_host_directories(settings: Settings) -> HostDirectories:
 
 
 def build_change_tracker(settings: Settings, blobs: Blobs, granted: Callable[[], Sequence[Path]] = tuple) -> GitChanges:
-    """Build the tracker that captures the diffs of runs. `granted` returns further repositories for worktrees."""
+    """Build the tracker that captures the diffs of runs.
+
+    `granted` returns the repositories that may have worktrees, besides those in the worker's settings.
+    """
     roots = build_home_directories(settings, granted)
     return GitChanges(
         blobs=blobs,

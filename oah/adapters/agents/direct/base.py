@@ -109,7 +109,7 @@ class DirectClient(ABC):
         self._warn(f"the program's report of a tool call exceeded {limit} bytes, so its step may lack details")
 
     def _expect(self, on_response: OnResponse) -> str:
-        """Return the ID for a request to the program."""
+        """Register `on_response` for a new request to the program, and return the ID to send with that request."""
         key = f"oah-{next(self._numbers)}"
         self._awaited[key] = on_response
         return key
@@ -121,7 +121,11 @@ class DirectClient(ABC):
     def _ask(
         self, key: str, params: Json, options: tuple[PermissionOption, ...] | None, respond: Callable[[Json], None]
     ) -> None:
-        """Pass on a request of the program. `respond` gets the ACP response, which is empty for a dismissal."""
+        """Queue the program's request for a permission or a form, so that the next `poll` returns it.
+
+        `key` identifies the request. `options` is None for a form. `respond` is called with the ACP response, which is
+        empty if the request was dismissed.
+        """
         request = UserRequest(params, options, Future[Json]())
         self._asked[key] = request, respond
         self._received.append(request)

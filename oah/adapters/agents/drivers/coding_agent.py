@@ -139,9 +139,10 @@ class CodingAgent(PtyAgent):
         return [name for name in self.profile.mount_points if not self.files.cwd.file(name).exists()]
 
     def collect_warnings(self, signals: SignalReader | None, *, used_tools: bool) -> tuple[str, ...]:
-        """Return the launch's and the log's warnings, and one if calls may have escaped the deny rules.
+        """Return the warnings from the program's launch, from the paths in its prompts and from its log.
 
-        Call this before finishing.
+        A warning is added if the turn used tools, but the hook that enforces the deny rules never ran. Call this before
+        finishing the turn.
         """
         logged = (
             *self.launch.warnings,
@@ -191,7 +192,10 @@ class CodingAgent(PtyAgent):
         return replace(result, warnings=(*result.warnings, BACKGROUND_WARNING))
 
     def release_resources(self) -> None:
-        """Also remove the empty directories that the sandbox of a killed command has left."""
+        """Release the agent's resources, after recording the usage of turns that the program started by itself.
+
+        This also removes the empty mount points that the sandbox of a killed command left in the working directory.
+        """
         self.stray_turns.settle()
         for name in self._mount_points:
             with suppress(OSError):

@@ -292,7 +292,7 @@ def _detect_failure(facts: TurnFacts, reply: str | None, error: str | None, diag
 
 
 def _report_progress(answer: ConfinedFile, seen: int, monitor: TurnMonitor) -> int:
-    """Report growth of the stdout file as progress and return its size."""
+    """Report progress if the stdout file `answer` has grown beyond `seen` bytes, and return the file's size."""
     if (size := answer.measure()) is None:
         return seen
     if size > seen:

@@ -14,9 +14,10 @@ TRANSCRIPT_WAIT_SECONDS = 1.0
 
 
 def read_recorded_reply(screen: ScreenTerminal, conversation: Conversation, text: str, shown: str) -> str | None:
-    """Return the full reply to `text`.
+    """Return the full reply to the prompt `text` from the program's transcript.
 
-    Returns None if the profile defines no transcript or no recorded reply ends with `shown`.
+    `shown` is the end of the reply, as it appears on the screen. Returns None if the profile defines no transcript or
+    no recorded reply ends with `shown`.
     """
     rules = screen.rules.recorded
     if rules is None:

@@ -327,7 +327,11 @@ class ScreenAgent(CodingAgent):
             self._stop_stray_turn(force=False)
 
     def _stop_stray_turn(self, *, force: bool) -> None:
-        """Interrupt a turn that the program has started by itself. A user at the terminal may start turns."""
+        """Interrupt a turn that the program has started by itself between runs.
+
+        Does nothing if a key was pressed since the agent became idle, because a user at the terminal may start turns.
+        With `force`, the program's log is checked even if the screen shows no activity.
+        """
         if not self._idle or self.screen.terminal.pressed_at >= self._idle_since:
             return
         is_working = self.screen.classify().condition is not ScreenState.READY

@@ -32,7 +32,7 @@ def submit_text(
     """Write and submit the text, and return the delivery result.
 
     `mark` is the first line on which the text may appear. `live` means that the program is already working. Returns
-    None at EOF, when `stop` returns True, or when `is_cancelled` returns True before submission. Raises AgentError.
+    None at EOF, when `stop` returns True, or when `unwanted` returns True before submission. Raises AgentError.
     """
     rules = screen.rules.injection
     plan = replace(plan, text=screen.terminal.mask.text(plan.text))  # The echo of a secret is masked too.

@@ -42,8 +42,8 @@ class TurnMonitor:
     ) -> None:
         """Start monitoring.
 
-        `again` is the delay before the interrupt key is pressed a second time. `cpu_seconds` returns the
-        tree's total CPU time, if CPU use counts as progress.
+        `key` is the key that interrupts the program. `again` is the delay before that key is pressed a second time.
+        `cpu_seconds` returns the process tree's total CPU time, if CPU use counts as progress.
         """
         self._host = host
         self._process = process

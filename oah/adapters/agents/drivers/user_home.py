@@ -105,7 +105,10 @@ def _read_config(session: SessionFiles, layout: SettingsLayout) -> dict[str, Any
 
 
 def _lend(session: SessionFiles, layout: SettingsLayout, files: Mapping[str, ProjectFile]) -> None:
-    """Put the files in the program's directory until the next `update_links`. A skill's directory gets one link."""
+    """Write the files to the scratch directory, and link to them from the program's directory.
+
+    The links last until the next `update_links`. A skill gets one link for its whole directory.
+    """
     entry = partial(_locate, session.spec, layout)
     for name, file in files.items():
         lent = session.scratch.file(f"{_LENT}/{name}")

@@ -127,7 +127,10 @@ class Host:
             self.scatter_directories()
 
     def scatter_directories(self) -> None:
-        """Move the sessions' directories back for a worker that was killed. Its pins end when it has fully exited."""
+        """Move sessions' directories from their sandbox roots back to their usual paths, after the worker was killed.
+
+        This first waits for the worker to exit fully, because its locks keep the directories in place until then.
+        """
         if self.worker_fd >= 0:
             select.select([self.worker_fd], [], [], _WORKER_EXIT_SECONDS)
         for data in self.data_directories:

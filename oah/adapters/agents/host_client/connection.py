@@ -145,7 +145,7 @@ class Connection:
     def request(self, answer: ReplyHandler, kind: str, *arguments: Any) -> Future[Any]:
         """Send a numbered request and return a future for its result.
 
-        `on_reply` converts the reply to the result. It runs in the reader thread before any later message is handled.
+        `answer` converts the reply to the result. It runs in the reader thread before any later message is handled.
         Raises Unavailable `host_lost` or AgentError `spawn_too_large`.
         """
         request_id = next(self._request_ids)
@@ -177,7 +177,7 @@ class Connection:
             poller.poll(left * 1000)
 
     def send_best_effort(self, kind: str, argument: float | Mapping[str, float]) -> None:
-        """Send deadlines or a SQL mark without blocking.
+        """Send agents' deadlines, or the start time of the worker's latest liveness mark in SQL, without blocking.
 
         The message is dropped if the host is not reading, because another follows in the next period.
         """

@@ -52,7 +52,7 @@ class _Measurement(NamedTuple):
 
 @dataclass(slots=True)
 class _Account:
-    """The use of one process tree."""
+    """The CPU and memory usage of one process tree, and the tree's limits."""
 
     tree: Tree
     limits: ResourceLimits
@@ -204,7 +204,11 @@ class ProcResourceMonitor:
         return SessionLoad(max(least, most - duplicate), len(samples), threads)
 
     def _measure_memory(self, session_id: str, samples: Mapping[int, _Sample], threshold: float) -> int:
-        """Return the processes' memory. Reading page tables is slow, so a result below `threshold` may be too low."""
+        """Return the memory that a session's processes use, in bytes.
+
+        An exact result needs the page tables, which are slow to read. If the usage cannot exceed `threshold`, a lower
+        bound may be returned instead.
+        """
         least, most = _bound_memory(samples)
         age = time.monotonic() - self._measurements.get(session_id, _Measurement()).monotonic
         if least == most or (most <= threshold and age < IDLE_SAMPLE_SECONDS):

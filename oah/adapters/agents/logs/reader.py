@@ -84,7 +84,10 @@ class SignalReader:
         return self.log.awaits_subagent or time.monotonic() - self._waits_since < (self._background_wait or 0)
 
     def poll(self, control: TurnControl, *, force: bool = False) -> bool:
-        """Read new events if a poll is due, and report their steps. Return whether there were any."""
+        """Read new log events if a poll is due or `force` is set, and return whether there were any.
+
+        The run steps that the events describe are reported to `control`.
+        """
         changed, steps = self.read(force=force), self.log.take_steps()
         if changed and self._hook is not None:
             self._hook.report_denials(control)

@@ -31,7 +31,10 @@ class TranscriptSource:
         self._transcript: ConfinedFile | None = None
 
     def read(self) -> list[Signal]:
-        """Return the new events. Those of the extra files come first, so that the transcript decides the outcome."""
+        """Return the events that were logged since the last call.
+
+        Events from the profile's `extra_files` come first, so that the transcript decides the turn's outcome.
+        """
         self._follow_move()
         signals = self._find_prompt() if self._transcript is None else self._read(self._transcript)
         if self._transcript is None:

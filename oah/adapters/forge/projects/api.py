@@ -69,7 +69,7 @@ class ProjectApi:
         return list_entries(self.client, self.token, self._locate(path), query, is_gitea=self.is_gitea, within=within)
 
     def send(self, method: str, path: str, **body: Any) -> Any:
-        """Send a document and return the response's."""
+        """Send the keyword arguments as a JSON body, and return the parsed response."""
         return self.client.call(self.token, method, self._locate(path), body)
 
     def offer(self, path: str, document: dict[str, Any]) -> bool:

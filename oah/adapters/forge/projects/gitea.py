@@ -189,7 +189,10 @@ class GiteaProject(HubProject):
         return False
 
     def _delete_own_drafts(self, path: str) -> bool:
-        """Delete the pending review that a failed submit has left, and return whether the account has no other."""
+        """Delete the pending review that a failed submission by OAH has left.
+
+        Returns False if the token's account has a pending review with text that OAH did not write. That review is kept.
+        """
         for review in [each for each in self._api.pages(path) if each["state"] == "PENDING"]:
             if (review["user"] or {}).get("id") != self._api.read_account()["id"]:
                 continue

@@ -149,7 +149,10 @@ class GitHubProject(HubProject):
 
     @checked
     def find_assignment(self, ref: ItemRef, login: str) -> Labelling | None:
-        """Read the issue's events. The `actor` of an assignment can be the assignee."""
+        """Return the latest assignment of an issue to `login`, from the issue's events.
+
+        The author is read from the event's `assigner`, because its `actor` can be the assignee.
+        """
         events = (each for each in self._api.pages(f"issues/{ref.number}/events") if each["event"] == "assigned")
         return read_latest((each for each in events if (each["assignee"] or {}).get("login") == login), "assigner")
 
@@ -212,7 +215,7 @@ class GitHubProject(HubProject):
 
     @checked
     def resolve_discussion(self, ref: ItemRef, comment: Comment, text: str) -> None:
-        """Find the thread's own ID, and resolve it."""
+        """Resolve the review thread that contains `comment`, after looking up the thread's GraphQL ID."""
         thread = next((each for name, each in self._list_threads(ref) if name == comment.discussion), None)
         if thread is not None and not thread["isResolved"]:
             self._query(_RESOLVE, {"id": thread["id"]})
@@ -239,7 +242,10 @@ class GitHubProject(HubProject):
         return found["data"]
 
     def _find_signed_image(self, image: Attachment, source: TextRef) -> str | None:
-        """Find an image in the HTML of its text. That is never cached, because the address expires within minutes."""
+        """Return an image's signed URL from the rendered HTML of `source`, the text that embeds the image.
+
+        Returns None if no such URL is found. The HTML is never cached, because the URL expires within minutes.
+        """
         kind, _, number = source.key.partition(":")
         url = f"{self._api.url}/{_TEXT_PATHS[kind].format(item=source.item.number, id=number)}"
         try:

@@ -188,7 +188,10 @@ class GitLabProject:
 
     @checked
     def request_review(self, ref: ItemRef, login: str) -> None:
-        """Set the reviewers, which keeps the present ones only if they are repeated."""
+        """Add `login` to a merge request's reviewers.
+
+        GitLab replaces the whole list, so the current reviewers are sent too.
+        """
         people = (*(self._api.get(_locate(ref))["reviewers"] or ()), *self._api.get("/users", username=login))
         self._api.send("PUT", _locate(ref), reviewer_ids=list(dict.fromkeys(int(each["id"]) for each in people)))
 
@@ -261,7 +264,7 @@ class GitLabProject:
 
     @checked
     def read_commit_time(self, commit: str) -> datetime:
-        """Read the commit's own date."""
+        """Return a commit's committer date."""
         return parse_time(self._api.get(f"repository/commits/{quote(commit, safe='')}")["committed_date"])
 
     def list_resolved(self, ref: ItemRef) -> set[str]:

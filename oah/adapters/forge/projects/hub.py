@@ -109,7 +109,7 @@ class HubProject(ABC):
 
     @checked
     def is_writer(self, person: Person) -> bool:
-        """Ask for the person's permission, which includes that of their teams."""
+        """Return whether a person has write access to the repository, directly or through a team. Bots never count."""
         found = None if person.is_bot else self._api.find(f"collaborators/{quote(person.login, safe='')}/permission")
         return found is not None and found["permission"] in ("write", "admin", "owner")
 
@@ -137,7 +137,7 @@ class HubProject(ABC):
 
     @checked
     def read_commit_time(self, commit: str) -> datetime:
-        """Read the commit's own date. Gitea nests it one level deeper than GitHub."""
+        """Return a commit's committer date. Gitea nests that field one level deeper than GitHub."""
         found = self._api.get(f"git/commits/{quote(commit, safe='')}")
         return parse_time(found.get("commit", found)["committer"]["date"])
 
@@ -238,7 +238,10 @@ def read_labelling(additions: Iterable[Any], actor: str) -> Labelling | None:
 
 
 def read_latest(events: Iterable[Any], actor: str) -> Labelling | None:
-    """Return the last of some events, whose field `actor` names their author."""
+    """Return the ID, author and time of the latest event, or None if there are no events.
+
+    `actor` is the name of the field that holds an event's author.
+    """
     if (last := max(events, key=lambda each: int(each["id"]), default=None)) is None:
         return None
     return Labelling(id=int(last["id"]), author=read_person(last[actor]), created_at=parse_time(last["created_at"]))

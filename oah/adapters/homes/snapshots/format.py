@@ -188,9 +188,10 @@ class Snapshot:
 
 
 def outline_part(nodes: Iterable[Node]) -> list[str]:
-    """Return the first path, the last path and a hash of the entries that every clone of a commit has.
+    """Return the first path, the last path and a hash of the entries in one part of a manifest.
 
-    If the part is lost, this identifies and verifies its entries in a new clone. Without such entries, it is empty.
+    Only the entries that every clone of a commit has are included. Without such entries, the list is empty. If the part
+    is lost, this outline identifies and verifies its entries in a new clone.
     """
     facts = [
         (node.path, stat.S_IFMT(node.mode), node.mode & stat.S_IXUSR, node.target, [c.split()[0] for c in node.chunks])

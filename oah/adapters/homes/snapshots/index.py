@@ -37,10 +37,10 @@ def signature(path: str, status: os.stat_result) -> str:
 
 
 def name_part(last_path: str) -> str:
-    """Name the part that ends at a path, or return `LAST_PART` if only the end of the tree can end a part there.
+    """Return the name of the manifest part that ends at `last_path`, or `LAST_PART` if the path is not a boundary.
 
-    The path's hash decides, so adding or changing a file affects only its own part. A part also ends before git's
-    objects are listed, because the refs must have been read by then.
+    The path's hash decides whether it is a boundary between parts, so adding or changing a file affects only its own
+    part. Git's `objects` directory is also a boundary, because the refs must be read before the objects are listed.
     """
     checksum = zlib.crc32(last_path.encode("utf-8", "surrogateescape"))
     if checksum % _ENTRIES_PER_PART == 0:
@@ -62,7 +62,10 @@ def sign_part(entries: Iterable[Entry], checkout_ns: int | None) -> str:
 
 
 def set_checkout_time(part: IndexPart, checkout_ns: int | None) -> IndexPart:
-    """Return a part without checked-out files as it is signed in a tree that has a checkout."""
+    """Return the part with `checkout_ns` as the checkout timestamp in its signature.
+
+    This lets a part that has no checked-out files be reused in a tree that has a checkout.
+    """
     if part.signature == NO_SIGNATURE:
         return part
     return part._replace(signature=f"{part.signature.partition('-')[0]}-{checkout_ns}")

@@ -91,9 +91,10 @@ def locate_root(scratch: Path) -> Path:
 def unpack(
     store: SnapshotStore, tree: Tree, scratch: Path, user: AgentUser, *, mentions: Collection[str], proceed: Proceed
 ) -> None:
-    """Restore a tree below a private directory. Raises the errors of `TreeReader`.
+    """Restore a tree below the private directory `scratch`. Raises the errors of `TreeReader`.
 
-    A shared tree also gets an index, without the `mentions`, which `relocate` is going to change.
+    A tree that builds on a shared base also gets an index. `mentions` lists the files that contain the saving session's
+    paths. The index does not cover them, because `relocate` is going to change them.
     """
     root = locate_root(scratch)
     root.mkdir()

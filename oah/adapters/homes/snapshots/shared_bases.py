@@ -41,7 +41,7 @@ class SharedBaseStore(PackStore):
         return None if base is None or policy.is_expired(base, now=time.time()) else cls(blobs, base)
 
     def is_open(self) -> bool:
-        """Return whether the base still has its marker."""
+        """Return whether the base still has its `open` marker, without which no new session may use it."""
         return self._blobs.size(self._prefix + policy.MARKER) is not None
 
     def name_pack(self, generation: int) -> str:
@@ -79,7 +79,7 @@ def offer_base(directory: Path, tree: Tree) -> None:
 
 
 def list_offers(directory: Path) -> list[Tree]:
-    """Return the trees that were offered for a directory. Its checkout is the first."""
+    """Return the shared trees that `offer_base` has recorded for a directory. The checkout's tree comes first."""
     try:
         lines = sidecar(directory, "bases").read_text(encoding="ascii").splitlines()
         return [Tree.decode(json.loads(line)) for line in lines]

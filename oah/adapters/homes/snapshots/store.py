@@ -195,7 +195,10 @@ class SnapshotStore(PackStore):
         self._spared_generation = -1
 
     def claim(self, packs: Collection[str]) -> bool:
-        """Pin the bases of these packs, and return whether the session's snapshots may refer to them."""
+        """Protect the shared bases that hold these packs from garbage collection, by pinning them for this session.
+
+        Returns whether the session's snapshots may refer to the packs.
+        """
         pinned = self._pin(packs)
         return all(self._blobs.size(base + shared_bases.MARKER) for base in pinned) and self.has_packs(packs)
 
@@ -267,7 +270,10 @@ class SnapshotStore(PackStore):
         return other._prefix + name
 
     def spare(self, kept: Collection[str]) -> None:
-        """Hide the `kept` snapshots and all older blobs from collection. Their records may be unreadable."""
+        """Exempt the `kept` snapshots and all older blobs from garbage collection.
+
+        This works even if the records of those snapshots are unreadable.
+        """
         self._spared_generation = max(map(blob_generation, kept), default=-1)
 
     def _list_collectable(self) -> set[str]:

@@ -82,7 +82,10 @@ class Substitutes:
 
 
 def find_indexed_parts(directory: Path, references: Iterable[str]) -> dict[str, list[Node]]:
-    """Return the verified parts of a manifest that the indexes of a directory and of those beside it have."""
+    """Search the indexes of a directory and its siblings for the manifest parts with these chunk references.
+
+    Returns the entries of each part that was found and matches its hash, by reference.
+    """
     wanted, found = set(references), {}
     for neighbour in _list_neighbours(directory):
         if not wanted:

@@ -31,7 +31,10 @@ class Verification:
         self._shared_parts: set[str] = set()
 
     def run(self, sessions: Iterable[Session], *, check_bases: bool) -> list[DamagedBlob]:
-        """Return the damaged blobs in the order of their keys. Without `check_bases`, only the sessions' own."""
+        """Verify the sessions' snapshots, and return the damaged blobs in the order of their keys.
+
+        The blobs of shared bases are included only with `check_bases`.
+        """
         for session in sessions:
             for key in list_needed_snapshots(self._blobs, session):
                 self._check_snapshot(session.id, key)

@@ -186,7 +186,10 @@ class _SizeLimit:
         self.dropped, self._is_measured = _fit_to_limit(self._directory, self._rules), True
 
     def count(self, weight: int, *, changed: bool) -> None:
-        """Count entries before they are read. Raises _OverLimit, at most once, or TreeTooLarge."""
+        """Count `weight` bytes of entries against the size limit, before those entries are read.
+
+        `changed` means that the entries differ from the last save. Raises _OverLimit, at most once, or TreeTooLarge.
+        """
         if self._is_measured:
             return
         self._total += weight

@@ -143,7 +143,7 @@ class SqlInbox:
         return None
 
     def unserved(self, capabilities: Collection[str], age: timedelta) -> list[InboxMessage]:
-        """Return requests for other capabilities that are not leased and have waited this long."""
+        """Return the unleased requests that have waited at least `age` and are for none of the `capabilities`."""
         query = self._ready.where(self._c.kind == MessageKind.REQUEST, ~self._is_for(capabilities))
         with self._database.snapshot() as (connection, now):
             return _load(connection, query.where(self._c.created_at <= now - age // MICROSECOND), now=now)

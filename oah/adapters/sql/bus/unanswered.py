@@ -35,7 +35,7 @@ class UnansweredMessages:
         self._sent = self._marked & (c.state == OutboxState.ACKED)
 
     def adopt(self) -> None:
-        """Mark the recent unanswered messages that a 0.2.0 process sent."""
+        """Set `AWAITING_RESPONSE` on the recent unanswered messages that release 0.2.0 sent without that mark."""
         unmarked = (self._owned, self._c.state == OutboxState.ACKED, self._c.due_at.is_(None))
         self._update_all((is_recent(self._table), *unmarked, ~self._answered), due_at=AWAITING_RESPONSE)
 
@@ -56,7 +56,11 @@ class UnansweredMessages:
         return found
 
     def list_waiting(self, min_wait_us: int | None) -> list[int]:
-        """Return the sent rows, in order, of each route with a message that the relay read at least this long ago."""
+        """Return the sorted sequence numbers of the messages that were sent but not answered.
+
+        With `min_wait_us`, a route is included only if the relay read one of its unanswered messages at least that many
+        microseconds ago.
+        """
         c = self._c
         with self._database.snapshot() as (connection, now):
             rows = connection.execute(select(c.seq, c.route, c.finished_at).where(self._sent, ~self._answered)).all()
@@ -73,7 +77,10 @@ class UnansweredMessages:
             return {row[0]: row[1] for row in connection.execute(select(c.seq, c.frame).where(chosen).order_by(c.seq))}
 
     def find_previous(self, rows: Sequence[int], routes: Collection[str]) -> dict[str, tuple[int, str]]:
-        """Return the row and id of the request that was sent before a batch, for routes where it is unanswered."""
+        """Return the sequence number and ID of the last request that was sent before a batch, for each route.
+
+        `rows` has the batch's sequence numbers. A route is left out if that request has been answered.
+        """
         c, among = self._c, self._database.among
         # The addition keeps the planner on the index of marks instead of the whole history.
         earlier = (among(c.route, routes), c.seq + 0 < rows[-1], c.seq.not_in(rows), c.kind == MessageKind.REQUEST)

@@ -142,7 +142,11 @@ class DelegationRepository(Repository):
                 transaction.connection.execute(update(sessions).filter_by(id=session.id).values(options=options))
 
     def record_applied(self, child: Child, digest: str | None) -> None:
-        """See `DelegationStore`. The value includes any later base, so that it lapses with a new task's change."""
+        """Record the digest of the child's change that was applied. See `DelegationStore`.
+
+        If the change starts from a later git tree than the child's first task did, that tree is stored with the digest.
+        The record then does not match the change of a new task.
+        """
         base = name_later_base(child)
         applied = f"{digest} {base}" if digest and base else digest
         with self._database.write() as connection:
@@ -192,7 +196,11 @@ def take_results(
     name: str | None = None,
     suffix: str = "",
 ) -> Iterator[tuple[str, str]]:
-    """Mark each unreported result as reported, and yield a key for it with its description."""
+    """Mark the unreported results of a lead's children as reported, and yield a unique key and a description for each.
+
+    `reader` is the lead's run that receives the results. A result that is not worth reporting to that run is marked but
+    not yielded. `name` and `suffix` select the children, as in `is_named`.
+    """
     for row in list_unreported_runs(transaction.connection, workspace_id, lead, name, suffix):
         transaction.insert_or_ignore(reported_runs, run_id=row.id, attempt=row.attempt)
         run = require_run(transaction.hot, row.id, None)

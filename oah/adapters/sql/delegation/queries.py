@@ -51,7 +51,10 @@ def is_child_of(workspace_id: str, lead: str) -> ColumnElement[bool]:
 
 
 def is_named(name: str | None, suffix: str) -> ColumnElement[bool]:
-    """Build the condition for one child, or else for all children of the conversation with this `suffix`."""
+    """Build the condition for the child called `name`, or for all children of one conversation if `name` is None.
+
+    The names of a conversation's children end in its `suffix`. An empty suffix selects the names that have none.
+    """
     if name is not None:
         return delegations.c.name == name
     return delegations.c.name.endswith(suffix) if suffix else ~delegations.c.name.contains(TAG_MARK)

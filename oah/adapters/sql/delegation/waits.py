@@ -66,7 +66,7 @@ class MessageWaitRepository(Repository):
     def poll(
         self, fence: RunFence, call: str, *, after_turn: bool = False, limit: timedelta | None = None
     ) -> WaitEnd | Pending:
-        """See `MessageWaitStore`. A wait that goes on only reads."""
+        """See `MessageWaitStore`. A poll that finds no reason to end an existing wait opens no write transaction."""
         unread = (_mail.session_id == fence.session_id) & (IS_UNDELIVERED if after_turn else MAY_BE_UNREAD)
         with self._database.read() as connection:
             status = connection.scalar(select(runs.c.status).filter_by(id=fence.run_id, attempt=fence.attempt))
@@ -151,7 +151,10 @@ def _has_news(connection: Connection, session: Session, unread: ColumnElement[bo
 
 
 def _list_dead_letters(connection: Connection, lead: Session) -> Sequence[Any]:
-    """Return the unreported messages to the lead's children that have failed, if their covering run is unfinished."""
+    """Return the dead or expired messages to a lead's children of which the lead has not been notified.
+
+    A message is included only while the run that is responsible for it (`sender.covered_by`) is unfinished.
+    """
     notice = agent_messages.alias("notice")
     rows = select(delegations.c.name, agent_messages).join(agent_messages, _mail.session_id == delegations.c.session_id)
     failed = rows.where(

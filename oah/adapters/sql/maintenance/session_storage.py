@@ -162,7 +162,10 @@ class SessionStorageRepository(Repository):
 
 
 def record_activity(connection: Connection, session_ids: Collection[str]) -> None:
-    """Summarize the runs of the open ones among these locked sessions, before retention deletes any."""
+    """Store a summary of each open session's runs, before retention deletes any of those runs.
+
+    The caller must have locked the sessions.
+    """
     insert = postgresql.insert if connection.dialect.name == "postgresql" else sqlite.insert
     for session in _read_sessions(connection, session_ids):
         activity = None

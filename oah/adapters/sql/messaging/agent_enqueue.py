@@ -227,9 +227,10 @@ def wake_or_fail_pending(
     by_run: bool = False,
     repeated: bool = False,
 ) -> AcceptedRun | None:
-    """Create a wake for pending messages, or dead-letter them if they can never be delivered.
+    """Create a run that wakes the agent for its pending messages, or dead-letter them if they can never be delivered.
 
-    `repeated` is passed to the policy in `oah.core.policy.messaging.wake`.
+    `pause` is the delay to impose on the session's next wake. With `repeated`, this wake waits for the rest of the
+    previous pause. With `by_run`, the run has the subagent class instead of the interactive one.
     """
     run_class = RunClass.SUBAGENT if by_run else RunClass.INTERACTIVE
     decision, accepted = wake_if_due(transaction, session, pause=pause, run_class=run_class, repeated=repeated)
@@ -300,8 +301,8 @@ def release_ended_claims(transaction: Transaction, session_id: SessionId, *, eve
 def _has_joined_turn(transaction: Transaction, row: Any) -> bool:
     """Return whether a message that was delivered during a turn counts as received, now that its attempt has ended.
 
-    A steered message does unless the worker was lost. A wait's result does if the attempt ended its run. If that result
-    is a notice, the run must have completed or been cancelled.
+    A steered message counts unless the worker was lost. A message that was delivered as a wait's result counts if the
+    attempt ended its run. If that message is a notice from OAH, the run must have completed or been cancelled.
     """
     c = run_attempts.c
     outcome = select(c.outcome).where(c.run_id == row.run_id, c.attempt == row.attempt)

@@ -55,7 +55,10 @@ def admit_sender(connection: Connection, sender: Sender, recipient: Session) -> 
 
 
 def select_message_counts(recipients: Sequence[str], covering: str | None) -> Select[Any]:
-    """Build a query for the number of messages that a run covers, for each named sender and each recipient."""
+    """Build a query that counts the messages for which the run `covering` is responsible.
+
+    The query returns one count for each pair of a named sender and one of the `recipients`.
+    """
     c = agent_messages.c
     covered = (c.session_id.in_(recipients), c.sender[COVERED_BY].as_string() == covering, _SENDER_NAME.is_not(None))
     return select(func.count()).where(*covered).group_by(c.session_id, _SENDER_NAME)

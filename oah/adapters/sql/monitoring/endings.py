@@ -1,7 +1,8 @@
-"""Read the endings of runs for the totals, and keep those that would disappear before they are counted.
+"""Read the endings of runs for the running totals, and keep those that would disappear before they are counted.
 
-An ending is either in its run's row or in `uncounted_endings`. One transaction moves it, and one statement reads both
-tables. It is therefore seen exactly once, without a lock.
+An *ending* records how and when a run finished. It is in the run's row, or in `uncounted_endings` if the run was
+requeued or deleted before it was counted. One transaction moves it, and one statement reads both tables. It is
+therefore seen exactly once, without a lock.
 """
 
 from __future__ import annotations

@@ -241,7 +241,11 @@ class Connector:
             self._info.setdefault("target_session_attrs", "read-write")
 
     def expire_connections(self, generation: int) -> None:
-        """Make the hot-path connections up to a generation fail their next BEGIN without waiting for the server."""
+        """Make pooled hot-path connections fail their next BEGIN without waiting for the server.
+
+        Each connection records this connector's `generation` counter when it opens. Connections of the given generation
+        or an earlier one expire.
+        """
         self.generation = max(self.generation, generation + 1)
 
     def open(

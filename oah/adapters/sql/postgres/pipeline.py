@@ -58,9 +58,10 @@ class Pipeline:
         self._pgconn.pipeline_sync()
 
     def receive_early(self, count: int) -> PQGen[None]:
-        """Read the results of the early queries. After an error, the connection must be closed.
+        """Read the results of the `count` queries that were passed to `send` as `early`.
 
-        They left with the first packet. The rest of a large batch may be unsent while the server waits for a lock.
+        Those queries were sent in the first packet. The rest of a large batch may be unsent while the server waits for
+        a lock. After an error, the connection must be closed.
         """
         for _ in range(count):
             if error := (yield from self._receive_next()):

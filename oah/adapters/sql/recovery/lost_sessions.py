@@ -119,7 +119,10 @@ def _read_active_runs(transaction: Transaction, session_ids: Collection[SessionI
 
 
 def _filter_unchanged_owners(transaction: Transaction, writes: Sequence[RecoveryWrite]) -> list[RecoveryWrite]:
-    """Lock the owner rows against liveness marks, and return the writes that were decided on those very rows."""
+    """Return the recovery writes whose owner rows have not changed since the recovery was decided.
+
+    The owner rows are locked, so that no liveness mark can update them during this transaction.
+    """
     c = session_owners.c
     statement = select(c.session_id, c.claim_token, c.worker_id, c.seen_at).order_by(c.session_id).with_for_update()
     of_sessions = in_values(transaction.connection, c.session_id, transaction.sessions)

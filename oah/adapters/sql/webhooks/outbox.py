@@ -1,4 +1,4 @@
-"""Queue the deliveries whose type is narrower than that of their event."""
+"""Queue `question.asked` webhook deliveries, which cover only the `run.waiting_tool` events that need a person."""
 
 from __future__ import annotations
 

@@ -61,7 +61,10 @@ async def get_session_screen(session_id: PathId, state: ApiStateDep, caller: Cal
 
 
 def _read_last_screen(state: ApiState, run: Run) -> documents.Screen:
-    """Return a sleeping run's screen from its recording, which the API can read only in a common blob store."""
+    """Return a sleeping run's last screen from its recording.
+
+    The API can read the recording only if it shares a blob store with the run's worker.
+    """
     context = state.context
     key = recording_key(run.id, run.attempt)
     if context.last_screen is None or context.blobs.size(key) is None:

@@ -86,7 +86,10 @@ def _set(
 
 
 def _collect_changes(values: dict[str, Any], current: Entry) -> Entry:
-    """Return the entry with the values of the given options."""
+    """Convert the command-line options in `values` to a repository entry that has only the fields to change.
+
+    `current` is the stored entry. Raises click.UsageError if watch options are given for an unwatched repository.
+    """
     from oah.core.specs.watch import WatchSpec
 
     specs = (each.to_spec(values.pop(each.parameter)) for each in SESSION_OPTIONS if each.parameter in values)

@@ -21,10 +21,10 @@ def confine(
     root: str | None = None,
     ports: list[int] | None = None,
 ) -> None:
-    """Apply a `ports.sandbox.Confinement` and change the user. Change directory afterwards. Raises OSError.
+    """Apply a `ports.sandbox.Confinement` to this process, and change its user. Raises OSError.
 
-    `parent` is a socket to the process that has forked this one. With `ports`, the process gets a network of its own,
-    and `parent` a listening socket for each port.
+    The caller must change directory afterwards. `parent` is a socket to the process that has forked this one. With
+    `ports`, this process gets a network of its own, and sends a listening socket for each port over `parent`.
     """
     if ports is not None and mechanism not in ("root namespaces", "user namespaces"):
         raise OSError(errno.EPERM, "a private network needs namespaces")
