@@ -60,7 +60,10 @@ class ConnectionPool:
             connection.close()
 
     def close_inherited(self) -> None:
-        """Close a child's copies of the idle sockets. This takes no lock, which a thread of the parent may hold."""
+        """Close the idle sockets that a forked process has inherited.
+
+        This does not take the pool's lock, because a thread of the parent may have held it during the fork.
+        """
         for connection in self._idle:
             connection.close()
 

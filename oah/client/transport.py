@@ -257,7 +257,7 @@ class Transport:
             self.sleep(pause)
 
     def await_allowance(self, connect: Callable[[], T]) -> T:
-        """Open a connection, and retry while its workspace holds too many others."""
+        """Call `connect`, and retry if the API refuses because the workspace has too many open requests."""
         for tries in range(1, self._retries + 1):
             try:
                 return connect()

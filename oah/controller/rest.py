@@ -79,7 +79,7 @@ class Rest:
         self.is_resting = self._clock.monotonic() - self._worked_at >= LINGER_SECONDS
 
     def end(self) -> None:
-        """Return the duties to their own periods."""
+        """End the rest, so that the leader's duties run at their normal intervals again."""
         self._worked_at = self._clock.monotonic()
         if self.is_resting:
             self.is_resting = False

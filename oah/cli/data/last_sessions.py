@@ -37,7 +37,11 @@ class LastSessions:
         return dict(_read_details(self._details).get("terminals", {}))
 
     def add(self, session_id: str, *, elsewhere: bool, terminal: str | None) -> None:
-        """Record the use of a session."""
+        """Record a session as the latest one of `terminal`, if there is a terminal.
+
+        `elsewhere` means that the server cannot find the session by this directory. The session is then also recorded
+        for `read_elsewhere`.
+        """
         terminals = self.read_terminals()
         if terminal is not None:
             terminals.pop(terminal, None)
@@ -46,7 +50,7 @@ class LastSessions:
             self._write(session_id if elsewhere else "", terminals)
 
     def take_over(self, other: LastSessions) -> None:
-        """Move the records of another server name or directory here."""
+        """Move the records of `other` to this directory and server."""
         if other._elsewhere != self._elsewhere and (other.read_elsewhere() or other.read_terminals()):
             self._write(other.read_elsewhere(), other.read_terminals())
             with suppress(OSError):

@@ -199,7 +199,10 @@ def _update_inside(project: Path) -> None:
 
 
 def _link_profiles(profiles: Path, data_dir: Path) -> None:
-    """Load the profiles that a checkout has gained since its data was placed outside."""
+    """Link a checkout's `profiles` directory into a data directory that is outside the checkout.
+
+    Prints a warning instead if the data directory already has a different profiles directory.
+    """
     link = data_dir / PROFILES_DIR
     if link.is_symlink() and link.readlink().parent.name == INSIDE and not link.exists():
         link.unlink()
@@ -227,7 +230,10 @@ def _move(project: Path, source: Path, target: Path) -> None:
 
 
 def _absorb(unused: Path, data_dir: Path) -> None:
-    """Move the profiles and other files of a directory that no server has used, and remove it. Raises Conflict."""
+    """Move the contents of `unused`, a data directory that no server has used, into `data_dir`.
+
+    `unused` is then removed. Raises Conflict if both have an entry of the same name, unless OAH recreates that file.
+    """
     for link, other in ((data_dir / PROFILES_DIR, unused), (unused / PROFILES_DIR, data_dir)):
         if link.is_symlink() and link.readlink() == other / PROFILES_DIR:
             link.unlink()

@@ -39,7 +39,10 @@ def examine_stored_files(store: Store) -> Iterator[Finding]:
 
 
 def check_unsaved_pods(workers: Sequence[documents.Worker]) -> Iterator[Finding]:
-    """Name the single-use workers that stay for unsaved files, whose sessions may be closed."""
+    """Warn about single-use workers that keep running because they have the only copy of a session's files.
+
+    Such a session may be closed, so the check of open sessions can miss it.
+    """
     if names := [each["name"] for each in workers if each.get("use") == WorkerUse.UNSAVED.value]:
         yield warn(
             "unsaved_pods",

@@ -74,7 +74,8 @@ def check_workload(facts: WorkloadDiagnostics, settings: Settings) -> Iterator[F
 def check_pod_template(template: Mapping[str, Any], *, drain: float, then: str) -> Iterator[Finding]:
     """Check a worker pod template's grace period, worker name and service account token.
 
-    `drain` and `then` are the defaults to use if the template does not set them.
+    `drain` is the worker's drain grace period in seconds. `then` is the action for runs that are still active after
+    that period. The template's own variables override both.
     """
     container = _find_worker_container(template.get("containers") or ())
     env = {str(each.get("name")): each for each in container.get("env") or ()}

@@ -152,7 +152,10 @@ file_option = click.option("--file", "-f", type=INPUT_FILE, help="Read the text 
 
 
 def selection_options(command: _F, *, event: str = "created") -> _F:
-    """Add the filters that runs and sessions share. The times apply to `event`."""
+    """Add the filter options that the commands for runs and for sessions share.
+
+    `event` is the verb in the help of `--since` and `--until`, as in "Only those created since".
+    """
     for option in (
         click.option("--until", type=PAST_TIME, help=f"Only those {event} before this date or duration ago."),
         click.option("--since", type=PAST_TIME, help=f"Only those {event} since this date or duration, such as 2h."),

@@ -15,7 +15,11 @@ _RECOVERY_STATES = ("requeued", "failed", "quarantined")
 
 
 def run_filter_options(statuses: Sequence[str], *, default: str = "", event: str = "created") -> Callable[[_F], _F]:
-    """Add the filters. `default` describes the statuses without `--status`, and the times apply to `event`."""
+    """Return a decorator that adds the options for filtering runs.
+
+    `statuses` are the choices of `--status`, and `default` describes its default in the help. `event` is the verb in
+    the help of `--since` and `--until`.
+    """
     status_help = "Filter by status. Repeatable." + (f" Default: {default}." if default else "")
     options = (
         search_option,

@@ -255,9 +255,10 @@ RUN_OPTIONS = (
 def session_options(
     *, without: Collection[str] = (), variants: Collection[SpecOption] = ()
 ) -> Callable[[_Callback], _Callback]:
-    """Add the session options, which the command receives as `session_spec`. `without` names fields or flags.
+    """Return a decorator that adds the session options, which the command receives as `session_spec`.
 
-    Each of the `variants` replaces the option with its flag.
+    `without` names the fields or flags to leave out. Each of the `variants` replaces the standard option that has the
+    same flag.
     """
     options = {option.flag: option for option in (*SESSION_OPTIONS, *variants) if option.path[0] not in without}
     return _option_group("session_spec", [option for flag, option in options.items() if flag not in without])
@@ -299,7 +300,11 @@ def merge_specs(*specs: Mapping[str, Any]) -> Spec:
 
 
 def _merge_repositories(earlier: object, later: object) -> object:
-    """Combine two repositories in either form. A later name or URL replaces both, and keeps the other options."""
+    """Merge two values of the `repository` field, each of which is a name, a URL or an object.
+
+    A name or URL in `later` replaces both the name and the URL in `earlier`. The other options are kept, except for a
+    secret that `_may_get_secret` refuses for the new name or URL.
+    """
     fields, changes = (name_or_url(each) if isinstance(each, str) else each for each in (earlier, later))
     if not (isinstance(fields, dict) and isinstance(changes, dict)):
         return later

@@ -52,7 +52,10 @@ class RepositoryEntries:
         return list(self.client.watch_repository(name, workspace=self.workspace, **options)["warnings"])
 
     def warn_of_mistakes(self, entries: Mapping[str, Entry], known: Iterable[str]) -> None:
-        """Warn of unknown secrets and repositories, and of credentials in plain text."""
+        """Warn of unknown secrets and repositories in the entries, and of credentials in plain text.
+
+        `known` has the names of the repositories that an entry's `reads` may refer to.
+        """
         with suppress(RequestError):  # The key may lack the right to list secrets.
             stored = {each["name"] for each in self.client.secrets(workspace=self.workspace)}
             for name in sorted(set().union(*map(list_secrets, entries.values())) - stored):

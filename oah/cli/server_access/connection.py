@@ -158,7 +158,11 @@ class Connection:
     def use_private_server(
         self, url: str, resume: Callable[[str], None], is_served: Callable[[documents.Session], bool]
     ) -> None:
-        """Record that `client` belongs to a private server, on which `resume` gives a session a worker."""
+        """Record that this command uses the private server at `url`.
+
+        `resume` gives a worker to the session with a given ID. `is_served` returns whether the server was already
+        working for a session.
+        """
         self.is_private = True
         self.url = url
         self._resume = resume

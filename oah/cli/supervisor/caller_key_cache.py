@@ -29,7 +29,10 @@ Variables = Mapping[str, str | None]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Entry:
-    """A session's source of variables and its latest keys. `command` has the keys that `oah exec` has brought."""
+    """A session's cached provider keys, and the environment variables from which they can be read again.
+
+    `command` has the keys as `oah exec` originally sent them, if it did.
+    """
 
     variables: Variables = field(repr=False)
     caller_keys: CallerKeys | None = None
@@ -81,7 +84,10 @@ class CallerKeyCache:
         return entry.variables.get("PATH") or ""
 
     def find(self, session_id: str, *, may_reload: bool) -> CallerKeys | None:
-        """Return the session's caller keys, or None if it has no caller. Raises AgentError or Unavailable."""
+        """Return the session's caller keys, or None if it has no caller. Raises AgentError or Unavailable.
+
+        With `may_reload`, cached keys that are older than `FRESH_SECONDS` are read again.
+        """
         with self._lock:
             if session_id not in self._entries and self._shell is not None:
                 self._store(session_id, _Entry(self._shell))

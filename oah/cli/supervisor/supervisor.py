@@ -73,7 +73,7 @@ class _Session:
 
     @property
     def is_wanted(self) -> bool:
-        """Whether the supervisor may have to serve it."""
+        """Whether the session may need a worker from this supervisor."""
         return self.has_caller or self.is_adoptable
 
 
@@ -157,7 +157,11 @@ class Supervisor:
             self._worker.wait_ready()
 
     def stay(self, wanted: WhileUsed | None = None) -> None:
-        """Keep the server running after its last command has left, so that later commands can use it."""
+        """Keep the server running after its last command has left, so that later commands can use it.
+
+        `wanted` is the requested lifetime. A server without a socket ignores the request, because no later command
+        could find it.
+        """
         with self._lock:
             if self._token is not None:
                 self._lifetime = supervision.extend(self._lifetime, wanted or WhileUsed())
@@ -297,7 +301,11 @@ class Supervisor:
                         session.detachment = None
 
     def _step(self, *, refresh: bool = False) -> None:
-        """Apply one decision. Raises OahError if the worker cannot start, and then lets the server end."""
+        """Decide which pools to serve and assign them to the worker, or decide that the server exits.
+
+        With `refresh`, an unchanged assignment is sent again. If the worker cannot start, this raises OahError and lets
+        the server end.
+        """
         if self.is_over:
             return
         now = self._clock()

@@ -120,7 +120,7 @@ def name_some(names: Sequence[str]) -> str:
 
 
 def describe_size(diff: documents.DiffSummary | documents.ChangeTotals | None) -> str | None:
-    """Return the size of a diff that is not empty."""
+    """Format a diff's size, such as `2 files +10 -3`. Return None for a missing or empty diff."""
     if diff is None or diff["files"] == 0:
         return None
     if diff["files"] is None:
@@ -129,7 +129,7 @@ def describe_size(diff: documents.DiffSummary | documents.ChangeTotals | None) -
 
 
 def format_cost(dollars: float | None) -> str | None:
-    """Format a cost that is known."""
+    """Format a cost in dollars, or return None if it is unknown."""
     return None if dollars is None else f"${dollars:,.2f}"
 
 

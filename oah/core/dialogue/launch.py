@@ -36,7 +36,10 @@ class Launch:
     warnings: list[str] = field(default_factory=list)
 
     def add(self, table: LaunchTable | None, value: str = "", *, data: object = None) -> None:
-        """Add one option. `data` is the content of `{toml}` and `{json}`, if it differs from `value`."""
+        """Add the arguments, variables and configuration that `table` defines for one option.
+
+        `value` fills the placeholder `{value}`. `data` fills `{toml}` and `{json}`, and defaults to `value`.
+        """
         if table is not None:
             data = data or value
             values = {"value": value, "toml": _format_toml(data), "json": json.dumps(data, ensure_ascii=False)}
@@ -59,7 +62,13 @@ def plan_launch(
     unset_file: str = "",
     project_servers: Mapping[str, Any] | None = None,
 ) -> Launch:
-    """Map the options. Raises AgentError `spawn_failed` if an MCP server names a variable that `env` lacks."""
+    """Convert a session's options to its program's arguments, variables and configuration.
+
+    `table` is the profile's mapping of the options. `mcp_file` is the path of the file that lists the MCP servers.
+    `unset_file` is the path of the script that unsets the credentials withheld from the `user` environment.
+
+    Raises AgentError `spawn_failed` if an MCP server names a variable that `env` lacks.
+    """
     as_user = None if user is None else table.user_environment
     user = user or UserEnvironment()
     env = {**user.variables, **env}
@@ -95,7 +104,11 @@ def _configure_delegation(launch: Launch, table: OptionsTable, options: SessionO
 def _add_servers(
     launch: Launch, table: LaunchTable | None, inherited: dict[str, Any], env: Mapping[str, str], *, mcp_file: str
 ) -> None:
-    """Give the program the session's servers and the user's. A program that takes them as data expands no variable."""
+    """Add the session's MCP servers to the launch, and those `inherited` from the user and the project.
+
+    Some programs take their servers as inline data instead of from `mcp_file`. Such a program expands no variables in a
+    server's definition, so the inherited definitions are not expanded for it.
+    """
     if table is not None and _takes_data(table):
         awaited = {name: {**server, **_AWAIT_SERVER} for name, server in launch.mcp_servers.items()}
         if toml := {name: _move_values_to_env(server, launch.env) for name, server in (inherited | awaited).items()}:
@@ -125,7 +138,11 @@ def _takes_data(table: LaunchTable) -> bool:
 
 
 def _require_expressible(servers: Mapping[str, McpServer], table: LaunchTable) -> None:
-    """Raise AgentError `option_unsupported` for a server that `{toml}` cannot describe, or not without a leak."""
+    """Raise AgentError `option_unsupported` for an MCP server that cannot be passed through `{toml}`.
+
+    That placeholder cannot describe an SSE server. On a command line, it would also reveal the value of any variable in
+    a server's URL.
+    """
     in_arguments = any("{toml}" in argument for argument in table.argv)
     for name, server in servers.items() if in_arguments or "{toml}" in str(table.config) else ():
         if server.get("type") == "sse":

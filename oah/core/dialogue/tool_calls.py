@@ -81,7 +81,7 @@ class ToolCalls:
         return list({call.identity: call for call in (*self.open.values(), *self._requests)}.values())
 
     def add_request(self, signal: Signal) -> None:
-        """Record a permission request, until the same call has ended."""
+        """Record a permission request. It is kept until the tool call that it asks about has ended."""
         self._requests.append(ToolCall("", signal.text("name"), signal.values.get("input")))
 
     @property
@@ -90,7 +90,11 @@ class ToolCalls:
         return any(not call.nested for call in self.open.values())
 
     def is_new(self, signal: Signal) -> bool:
-        """Return whether the event starts a call. A hook may have reported a call of the model as nested."""
+        """Return whether the event starts a tool call that has not been seen yet.
+
+        A hook may wrongly report one of the model's own calls as nested. The event that corrects this also counts as
+        new.
+        """
         key = signal.text("id")
         if key in self.open:
             return self.open[key].nested and signal.event == "tool_start" and not signal.values.get("nested")

@@ -106,7 +106,10 @@ class BranchReader:
         return merged
 
     def _collect(self, places: Mapping[str, str]) -> dict[str, ProjectFile]:
-        """Return the files below the keys, by their paths below the values."""
+        """Return the branch's files in the source directories, keyed by their paths in the target directories.
+
+        `places` maps each source directory to its target directory.
+        """
         return {
             target + path.removeprefix(level + source): file
             for level in self._levels
@@ -153,7 +156,7 @@ class BranchReader:
         yield from () if self._is_toml else self._list_below(f"{own}/rules", ".md")
 
     def _add_imports(self, paths: list[str]) -> list[str]:
-        """Add the files that `@PATH` names."""
+        """Return the instruction files `paths`, followed by the files that they import with `@PATH`, recursively."""
         newest = [] if self._is_toml else paths
         for _ in range(_MAX_IMPORT_DEPTH):
             imports = (

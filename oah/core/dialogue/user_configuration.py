@@ -138,7 +138,10 @@ def is_distrusted(projects: Json, paths: Sequence[str]) -> bool:
 
 
 def remove_overridden(settings: Json, project: Json) -> dict[str, Any]:
-    """Leave out what a project's settings replace, because the program gives OAH's settings priority over those."""
+    """Return the user's `settings` without the entries that the `project` settings override.
+
+    The program gives the settings that OAH passes priority over the project's. The user's entries would otherwise win.
+    """
     kept = {}
     for name, value in settings.items():
         if isinstance(value, Mapping) and isinstance(project.get(name), Mapping):

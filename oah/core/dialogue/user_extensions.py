@@ -29,7 +29,11 @@ class ServerList:
 
 
 def list_json_servers(state: Json, projects: list[str]) -> ServerList:
-    """Return the enabled servers in a JSON state file. The first of the `projects` that has an entry adds its own."""
+    """Return the enabled MCP servers in an agent program's JSON state file.
+
+    `projects` has the paths under which the file may list the current project. The servers under the first path that
+    has an entry are added to the global ones.
+    """
     entries = (get_object(state, "projects", path) for path in projects)
     project = next(filter(None, entries), {})
     servers = {**get_object(state, "mcpServers"), **get_object(project, "mcpServers")}

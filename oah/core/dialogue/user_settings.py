@@ -67,7 +67,10 @@ def parse_json_settings(text: str, *, source: str, home: str, root: str, endpoin
 
 
 def _anchor(rule: str, *, home: str, root: str) -> list[str]:
-    """Return the rule, and for a path that depends on the home or the file's place also its absolute form."""
+    """Return a permission rule, followed by a copy with an absolute path if it needs one.
+
+    In the copy, `~/PATH` starts at `home` and `/PATH` starts at `root`.
+    """
     if (match := _PATH_RULE.fullmatch(rule)) is None:
         return [rule]
     tool, start, path = match.groups()
@@ -77,8 +80,9 @@ def _anchor(rule: str, *, home: str, root: str) -> list[str]:
 def select_overridden(allow: list[str], level: str | None, checkout: str | None) -> tuple[list[str], bool]:
     """Return the allow rules that grant more than a permission level, and whether to block reads outside `checkout`.
 
-    An equal ask rule overrides each of the rules. That does not suit a rule for reading that covers the checkout too,
-    because the agent would then ask about every file.
+    The caller overrides each returned rule with an identical ask rule. A read rule that covers both the checkout and
+    other paths is not returned, because the agent would then ask about every file. Such a rule makes the second result
+    true instead.
     """
     if level == "all":
         return [], False

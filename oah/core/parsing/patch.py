@@ -62,7 +62,10 @@ def follow_rename(file: FilePatch, name: str) -> FilePatch:
 
 
 def omit_conversion(file: FilePatch, source_id: str) -> FilePatch:
-    """Return a patch that `converts_to_lf` for the object `source_id`, which is its old content with LF endings."""
+    """Return a file's patch without its conversion from CRLF to LF line endings.
+
+    The result applies to the git object `source_id`, which is the file's old content with LF endings.
+    """
     text = file.text.replace(f"\nindex {file.source_id}..".encode(), f"\nindex {source_id}..".encode(), 1)
     return _parse_file(text.replace(b"\r\n", b"\n"))
 

@@ -73,7 +73,11 @@ def _list_parts(schema: Mapping[str, Any]) -> Iterator[tuple[object, bool]]:
 
 
 def _rate_reference(schema: Mapping[str, Any], root: Mapping[str, Any], pending: list[tuple[object, bool]]) -> int:
-    """Add a reference's target to the pending values, so that a cycle uses up the whole cost."""
+    """Return the cost of a schema's `$ref`, and add its target to the `pending` values that are still to be rated.
+
+    A target is rated again at each reference, so a cycle eventually reaches `MAX_COST`. An unsupported reference costs
+    `MAX_COST` at once.
+    """
     if "$ref" not in schema:
         return 0
     found = _REFERENCE.fullmatch(schema["$ref"]) if isinstance(schema["$ref"], str) else None

@@ -72,7 +72,7 @@ class TomlFile:
 
     @cached_property
     def _statements(self) -> Iterator[tuple[tuple[str, ...], int]]:
-        """The statements that `find_line` has not needed yet."""
+        """An iterator over the file's keys and their line numbers. `find_line` advances it only as far as necessary."""
         return _list_keys(self.text)
 
     def refuse(self, path: KeyPath, problem: str, remedy: str | None = None) -> InvalidRequest:

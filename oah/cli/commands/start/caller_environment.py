@@ -116,7 +116,10 @@ class CallerEnvironment:
         return {"env": variables, **({"metadata": spec.get("metadata", {}) | metadata} if metadata else {})}
 
     def has_more_than_an_address(self) -> bool:
-        """Return whether the user has exported a key or chosen a cloud. An address alone is often for other tools."""
+        """Return whether the user has exported a provider variable other than the address, such as a key.
+
+        An address alone does not count, because it is often exported for other tools.
+        """
         return bool(self.exported.keys() - {self._rules.endpoint})
 
     def has_configured_provider(self) -> bool:
@@ -148,7 +151,10 @@ class CallerEnvironment:
         return used == configured
 
     def _read_provider_settings(self, checkout: Path | None, directory: object) -> UserSettings:
-        """Read the settings that may select a provider. `directory` is the session's own for them, if it has one."""
+        """Read the agent program's settings that may select a model provider.
+
+        `directory` is the settings directory that the session's variables name, if any. It overrides an exported one.
+        """
         directory = directory or self.exported.get(self._directory_variable)
         loaded = Path(directory) if isinstance(directory, str) else None
         return read_user_settings(self._layout, loaded=loaded, checkout=checkout)
@@ -251,9 +257,10 @@ class CallerEnvironment:
         return {name: os.environ.get(name) for name in (*names, *further) if name}
 
     def explain_key(self, session: documents.Session, *, private: bool, stored: Collection[str] = ()) -> str | None:
-        """Say how to give the agent a valid key, or return None if its profile names no variable for one.
+        """Say how to give the agent a valid key, or return None if its profile names no variable for a key.
 
-        `stored` has the names of the workspace's secrets.
+        `private` means that the agent gets the variables that the user exports. `stored` has the names of the
+        workspace's secrets.
         """
         shown = session.get("provider")
         selection = {each.selector: "1" for each in self._rules.kinds if shown and each.name == shown["kind"]}

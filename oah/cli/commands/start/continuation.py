@@ -38,7 +38,11 @@ class Conversations:
         self._records = LastSessions(server, self._directory)
 
     def remember(self, session: documents.Session) -> None:
-        """Record this terminal's session, and a session that the server would not find by this directory."""
+        """Record the session as this terminal's latest, so that `--continue` can find it.
+
+        If the server cannot find the session by the current directory, it is also recorded for that directory. A
+        command inside a run records nothing.
+        """
         if not is_inside_run():
             elsewhere = not self._local or session["cwd"] != self._directory
             self._records.add(session["id"], elsewhere=elsewhere, terminal=_identify_terminal())

@@ -46,7 +46,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Service:
-    """How a session is served: whether its agent has the user's keys, and whether it stays for a later prompt."""
+    """How the server runs a session's agent.
+
+    `has_keys` means that the agent gets the user's provider keys. `keeps_agent` means that the agent's process keeps
+    running for a later prompt.
+    """
 
     has_keys: bool = False
     keeps_agent: bool = False
@@ -112,7 +116,7 @@ class ExecServer(ABC):
         self.detach(session)
 
     def choose_environment(self, session: documents.Session, options: ExecOptions, *, is_new: bool) -> None:
-        """Record whether the session's agent runs as its user. Raises InvalidRequest."""
+        """Record whether the session's agent gets the user's own home and variables. Raises InvalidRequest."""
         if options.environment == "user" or options.pass_env:
             raise InvalidRequest(
                 "the worker of this session cannot get your environment", hint="pass variables with --env or --secret"
@@ -133,7 +137,7 @@ class ExecServer(ABC):
         """Remove the session's `--permissions own` from the data directory's record, which earlier releases read."""
 
     def mark_attended(self, session: documents.Session) -> None:  # noqa: B027 - only the user's servers have records
-        """Record that a person has started the session, so that an earlier release sees that too."""
+        """Record in the data directory that a person has started the session. Earlier releases read that record."""
 
     def mark_typed(self, run_id: str) -> None:  # noqa: B027 - only the user's servers have records
         """Record that a person has typed the run's command, so that its questions come back after a crash."""

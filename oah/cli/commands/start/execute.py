@@ -332,7 +332,10 @@ def _advise_after_plan(client: Client, session_id: str, options: ExecOptions) ->
 
 
 def _deduct_usage(spec: Spec, run: documents.Run) -> Spec:
-    """Return what a run has left of the command's limits. Raises OahError `usage_limit` if that is nothing."""
+    """Return the token and cost limits in `spec`, reduced by the run's usage.
+
+    Raises OahError `usage_limit` if the run has used up either limit.
+    """
     usage = run["usage"]
     tokens = (usage["input_tokens"] or 0) + (usage["output_tokens"] or 0)
     used = {"max_tokens": tokens, "max_cost_usd": usage["cost_usd"] or 0}
@@ -365,7 +368,10 @@ def _hang_up(_number: int, _frame: object) -> None:
 
 
 def _close_session(client: Client, session: documents.Session, service: Service | None) -> None:
-    """Close the session. A reopened one may have got prompts from elsewhere, which keep it open."""
+    """Close the session, and print a warning if that fails.
+
+    A reopened session stays open without a warning if it has unfinished runs, which another client may have submitted.
+    """
     keeps_agent = service is not None and service.keeps_agent
     cancel = not session["event_seq"] and not isinstance(sys.exception(), Unavailable)  # An outage cancels no run.
     try:

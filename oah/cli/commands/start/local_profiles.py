@@ -86,10 +86,10 @@ class InstalledAgents:
         return [each._replace(successor="") if arguments else each for each in list_recommended(self.profiles)]
 
     def choose(self, programs: Sequence[Drivers], served: Collection[str] = (), *, local: bool) -> str:
-        """Return the available coding agent, or among several the one with a key. Raises InvalidRequest.
+        """Choose an available coding agent, preferring one for which the user has a key. Raises InvalidRequest.
 
-        `served` names the agents of a running server. With `local`, the user's keys count too, and their own programs
-        if the server has no coding agent.
+        `served` names the agents of a running server. The user's keys are considered only with `local`. If the server
+        has no coding agent, `local` also allows the programs that are installed on this machine.
         """
         callers = {name: CallerEnvironment(name, each) for name, each in self.profiles.items() if local}
         configured = [name for name, caller in callers.items() if caller.has_more_than_an_address()]
@@ -154,7 +154,11 @@ class InstalledAgents:
 
 
 def list_served(client: Client, programs: Sequence[Drivers], pool: str) -> list[str]:
-    """Return the agents that a pool serves, after waiting for the checks that could change the choice among them."""
+    """Return the names of the agent profiles that a pool's workers serve.
+
+    A worker checks a profile before it serves it. This function waits for any pending check that could change which
+    profile of `programs` is chosen.
+    """
     successors = {each.successor for each in programs}
     announced = False
     while True:

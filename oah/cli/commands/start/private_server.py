@@ -100,7 +100,11 @@ def report_nearby_project() -> None:
 
 
 def _may_start(need: Need) -> bool:
-    """Return whether a command starts a private server. A script must notice that its own server is down."""
+    """Return whether a command with these needs may start a private server.
+
+    A command that a person has typed always may. A script's command may not if a private server would hide that the
+    script's own server is down.
+    """
     if leads_terminal():
         return True
     if Need.STATUS in need:
@@ -141,7 +145,7 @@ def may_preload() -> bool:
 
 
 class PrivateHost:
-    """A command's use of a private server. `cleanup` ends it.
+    """Connects one command to a private server, until the exit stack `cleanup` closes.
 
     If the server dies meanwhile, the command starts another on the same port and repeats its requests. The new server
     recovers the run, and the command's client reconnects.
@@ -188,7 +192,8 @@ class PrivateHost:
     ) -> Client:
         """Join the running server or start one, and return a client for it. Raises Unavailable.
 
-        A new server uses `process`, if one is already loading.
+        With `stay`, the server keeps running after this command. With `with_worker`, a new server starts its worker at
+        once. `process` is a server process that the caller has launched in advance, if any.
         """
         if self._link is None:
             with locks.locked(self.data_dir / EXEC_LOCK_FILE):  # Only one command creates the database and keys.
@@ -218,7 +223,10 @@ class PrivateHost:
         return self.link.pools is None or session["pool"] in self.link.pools or session["id"] in self.link.sessions
 
     def resume(self, client: Client, session_id: str) -> None:
-        """Let a session's runs go on after this command. One that is being served keeps its keys. Raises OahError."""
+        """Give a session a worker, and let its runs continue after this command. Raises OahError.
+
+        A session that the server already serves is left alone, so it keeps its provider keys.
+        """
         if session_id not in self.link.sessions:
             self.provide_worker(client.session(session_id))
             self.detach(session_id)
@@ -228,7 +236,10 @@ class PrivateHost:
         self._request(lambda link: link.detach(session_id))
 
     def serve_all(self, session_id: str | None) -> None:
-        """Let the runs of all sessions start and continue, with this shell's variables if they have none."""
+        """Make the server execute the runs of all sessions.
+
+        Sessions that have no variables from `oah exec` get this shell's. See `CallerKeyCache.offer` for `session_id`.
+        """
         self._request(lambda link: link.serve_all(os.environ, session_id))
 
     def _request(self, request: Callable[[SupervisorLink], None]) -> None:

@@ -148,7 +148,11 @@ class RunFollower:
                 self._client.cancel(self._root_run_id)
 
     def _label_choices(self, question: Question) -> dict[str, Choice]:
-        """Return the choices by the key to show. A script's prepared answers refer to the program's own keys."""
+        """Map the key that the user sees to each of the question's choices, in display order.
+
+        In a terminal, numbered choices are renumbered to match that order. Otherwise they keep the agent program's
+        keys, because a script's prepared answers refer to those.
+        """
         ordered = question.order_choices()
         keys = [choice.key for choice in question.choices]
         if self._answers.is_terminal and all(key.isdigit() for key in keys):

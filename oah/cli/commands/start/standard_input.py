@@ -73,7 +73,10 @@ class StandardInput:
         return text
 
     def _has_context(self, is_for_model: Callable[[], bool]) -> bool:
-        """Decide whether the input is meant for the prompt. A partly read file belongs to a loop such as `read`'s."""
+        """Return whether standard input holds text to add to the prompt.
+
+        A partly read file is ignored, because it probably feeds a shell loop such as `while read`.
+        """
         assert self._descriptor is not None
         if self.is_terminal or self._is_empty() or not is_for_model():
             return False

@@ -83,7 +83,7 @@ def _list_values(values: Mapping[str, object], indent: str) -> Iterator[str]:
 
 
 def shorten_read_request(text: str) -> str:
-    """Name the file of a request to read it only once."""
+    """Shorten a request for permission to read a file, so that it shows the path only once."""
     match text.split("\n"):
         case [question, title, path, given] if given == json.dumps({"file_path": path}, ensure_ascii=False):
             return f"{question}\n{path}" if title.startswith("Read ") else text

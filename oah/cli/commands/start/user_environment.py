@@ -102,7 +102,7 @@ def choose_environment(
 
 
 def find_own_obstacle(session: documents.Session, profile: Profile, choice: EnvironmentChoice) -> str | None:
-    """Return why the user's settings cannot decide about the session's permissions."""
+    """Return why the session cannot use `--permissions own`, or None if it can."""
     if profile.options.own_permissions is None or profile.user_settings is None:
         return f"the agent '{profile.name}' does not support it"
     if _is_clean(choice.mode, session):
@@ -211,7 +211,10 @@ class UserEnvironmentReader:
         return {name: value for name, value in shell.items() if name not in dropped}
 
     def _list_excluded(self) -> Iterator[str]:
-        """Yield the variables that are not inherited. The provider's pass only if they agree with the session's."""
+        """Yield the names of the variables that the agent does not inherit from the user's shell.
+
+        These include the provider variables, which are passed separately if they match the session's provider.
+        """
         from oah.core.dialogue.config.profile import build_provider_rules
 
         yield from (*self._session["env"], *self._profile.provider_env, *_PROXY_VARIABLES)
@@ -282,7 +285,11 @@ class UserEnvironmentReader:
         return servers.valid
 
     def _read_local_instructions(self, layout: SettingsLayout) -> str:
-        """Return the instructions that a copy lacks: those above the checkout, and in a worktree the ignored ones."""
+        """Return the text of the instruction files that an agent would miss in a copy of the user's checkout.
+
+        These are the files in the checkout's parent directories. A worktree also lacks the checkout's `.local.md` file,
+        which git ignores.
+        """
         worktree, checkout = self._session.get("worktree"), find_checkout(self._session)
         if checkout is None or not (worktree or self._is_child):
             return ""
@@ -359,7 +366,10 @@ def _find_names_file() -> Path:
 
 
 def _list_own_links(layout: SettingsLayout) -> dict[str, str]:
-    """Return the files that can approve a call."""
+    """Return the user's configuration files to link for `--permissions own`. They can approve tool calls.
+
+    The result maps each file's path within the settings directory to its full path.
+    """
     root = find_settings_directory(layout)
     paths = [root / name for name in _OWN_LINKS if os.path.exists(root / name)]
     paths += _list_files(root / "agents", _SUBAGENT_SUFFIXES[layout.format])

@@ -227,7 +227,11 @@ def _read_prefix_rules(
 
 
 def _list_unused(text: str, inherited: Collection[str], of_provider: Collection[str]) -> list[str]:
-    """Return the entries that have no effect."""
+    """Return the names of the entries in a `config.toml` that have no effect on the agent.
+
+    `inherited` names the entries that the agent gets. `of_provider` names those that OAH has used to configure the
+    provider. The result is `["all"]` if the text is not valid TOML.
+    """
     try:
         config = tomllib.loads(text)
     except tomllib.TOMLDecodeError:

@@ -94,7 +94,11 @@ def apply(connection: Connection, /, session_id: str | None, more: tuple[str, ..
 
 
 def _fetch_child_base(connection: Connection, session_id: str, *, unapplied: bool) -> bytes:
-    """Return the pack with the base of a lead's child, which is empty for another session or a read-only key."""
+    """Fetch the git pack with the files from which a child session's patch starts.
+
+    The result is empty if the session is not a lead's child, or if the API key is read-only. `unapplied` is the option
+    `--unapplied`. Raises InvalidRequest if the session has no pack for that option.
+    """
     try:
         return connection.client.session_diff_base(session_id, unapplied=unapplied)
     except Forbidden:
@@ -201,7 +205,11 @@ def _find_last_run(connection: Connection) -> str:
 
 
 def _choose_session(connection: Connection, session_id: str | None, *, hides_applied: bool = False) -> str:
-    """Return the named session, or else one with a worktree of this checkout. Raises OahError."""
+    """Return `session_id`, or else the ID of a session with a worktree of this checkout. Raises OahError.
+
+    In a terminal, the user chooses among several such sessions. `hides_applied` omits the sessions whose latest changes
+    were already applied, unless none would remain.
+    """
     from oah.cli.repositories.local_worktree import list_worktree_sessions
     from oah.core.model.changes.task import APPLIED
 

@@ -21,9 +21,13 @@ _QUESTION_FIELDS = ("kind", "text", "choices", "edits")
 
 
 def restore_question(connection: Connection, run_id: str, number: int | None, *, answers: bool) -> int | None:
-    """Wait until a run has repeated its lost question. Return the number that the question `number` has now.
+    """Resume a run whose question was lost with its server, and wait until the run asks again.
 
-    If the user `answers`, raises Conflict if the run asks something else, because the answer was not meant for that.
+    `number` identifies the question that the user means, if any. Returns the question's new number, or `number` itself
+    if that question was not lost.
+
+    `answers` means that the user is about to send an answer. Conflict is then raised if the run asks a different
+    question or ends without asking.
     """
     client = connection.client
     run = client.run(run_id)

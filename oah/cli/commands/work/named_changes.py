@@ -316,7 +316,11 @@ class _Invocation:
     def confirm_and_apply(
         self, action: _Action, approve: Callable[[Sequence[documents.ChangeResultItem]], None]
     ) -> None:
-        """Show an action's plan, and carry it out in exactly the repositories that `approve` was given."""
+        """Show a dry run of the action, ask for confirmation, and carry the action out.
+
+        `approve` receives the planned results that have an effect, and raises an exception to refuse them. The action
+        then applies only to their repositories.
+        """
         if self._dry_run:
             self.apply(action)
         plan = self._request(action, self._repositories, dry_run=True)
@@ -335,7 +339,11 @@ class _Invocation:
         self._finish(result)
 
     def read_table(self, chosen: Container[str] | None = None) -> tuple[documents.Change, Exit]:
-        """Return the table, after any wait, and the exit status for all repositories or the `chosen` ones."""
+        """Return the change with its table of tasks, and the command's exit status.
+
+        If the user has asked to wait, this waits first. The status then reflects the tasks in the `chosen`
+        repositories, or all tasks if `chosen` is None.
+        """
         if not self._waits:
             return self._client.change(self._name, workspace=self._workspace), Exit.DONE
         try:

@@ -174,7 +174,11 @@ def submit(
 
 
 def _rebase_attachments(run_spec: Spec, client: Client, session_id: str, keyed_spec: Spec | None) -> None:
-    """Name each large attachment by its path in the session's `cwd`. A keyed request states that directory itself."""
+    """Make the path of each large attachment in `run_spec` relative to the session's `cwd`.
+
+    `keyed_spec` has the session's fields if the request names its session by key. The `cwd` then comes from those
+    fields instead of the server.
+    """
     if any("sha256" in each for each in run_spec.get("attachments", ())):
         cwd = client.session(session_id)["cwd"] if keyed_spec is None else keyed_spec.get("cwd")
         run_spec["attachments"] = [rebase_attachment(each, cwd) for each in run_spec["attachments"]]

@@ -56,7 +56,11 @@ class LimitsTable(Schema):
 
 
 def parse_home_rules(table: Mapping[str, Any], default: HomeMode, *, movable: bool = False) -> HomeRules:
-    """Build the home rules from a validated profile's tables. Its own `mode` overrides `default` and `movable`."""
+    """Build the home rules from a validated profile's tables.
+
+    `default` is the home mode for a profile that sets none. `movable` lets another host restore a session's checkpoint.
+    It applies only if the profile sets no mode and its agent can continue an interrupted turn.
+    """
     section, resume = table.get("home", {}), table.get("resume", {})
     moves = resume or table.get("acp", {})
     transcript = moves.get("transcript", "") if moves.get("continues") else ""

@@ -279,9 +279,10 @@ def profile_from_table(table: Mapping[str, Any], *, source: str) -> Profile:
 
 
 def list_recommended(profiles: Mapping[str, Profile]) -> list[Drivers]:
-    """Return the profiles among which each program's is chosen.
+    """Return each agent program's recommended profile, with its successor and its fallback.
 
-    A user's own file may add hooks or answer rules, so no other profile supersedes it.
+    There is no successor if the recommended profile or its fallback comes from a user's own file. That file may add
+    hooks or answer rules, which the successor would lack.
     """
 
     def find_successor(profile: Profile) -> str:
@@ -318,7 +319,7 @@ def collect_provider_rules(profiles: Mapping[str, Profile]) -> dict[str, Provide
 
 
 def build_provider_rules(profile: Profile) -> ProviderRules:
-    """Collect a profile's statements about its provider."""
+    """Build the rules that describe how a profile's program reaches its model provider."""
     layout = profile.user_settings
     rules = ProviderRules(
         settings_variable=layout.variable if layout else "",

@@ -165,7 +165,10 @@ class SignalRules:
     prompt_noise: tuple[Pattern, ...] = ()
 
     def is_same_prompt(self, typed: str, logged: str) -> bool:
-        """Return whether both have the same letters and digits, apart from the markup that the program adds."""
+        """Return whether the typed and the logged prompt have the same letters and digits.
+
+        Markup that the program adds is ignored.
+        """
         for pattern in self.prompt_noise:
             typed, logged = pattern.sub("", typed), pattern.sub("", logged)
         return fold_text(typed) == fold_text(logged)

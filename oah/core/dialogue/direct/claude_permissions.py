@@ -56,7 +56,10 @@ def select_mode(mode: str) -> Json:
 
 
 def list_plan_permissions(site: Site, *, has_plan: bool) -> list[LastingPermission]:
-    """Return the wider approvals of a plan. Each allows at most as much as the adapter's choice with its number."""
+    """Return the choices that approve a plan and also grant lasting permissions.
+
+    Scripts may answer by number. No choice therefore allows more than the ACP adapter's choice with the same number.
+    """
     edits = select_mode("acceptEdits")
     offered = [LastingPermission("Yes, auto-accept edits", [edits])] if has_plan else []
     # Some models have no auto mode.

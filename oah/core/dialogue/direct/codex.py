@@ -78,7 +78,10 @@ def find_mode(name: str) -> Mode | None:
 
 
 def repeat_choices(opened: Json) -> Json:
-    """Return the parameters that give a thread the model and mode that the program has chosen for another."""
+    """Return the parameters that give a Codex thread the model and permissions of an earlier thread.
+
+    `opened` is the program's response to the request that opened the earlier thread.
+    """
     choices = {name: opened.get(name) for name in ("model", "modelProvider", "approvalPolicy", "approvalsReviewer")}
     if profile := get_text(opened, "activePermissionProfile", "id"):
         return {**choices, "permissions": profile}

@@ -44,7 +44,10 @@ class FormPrompt:
         self._rejection = ""
 
     def _find_owner(self, key: str) -> str:
-        """Return the list of choices for which the program itself offers this field as free text, if any."""
+        """Return the key of the multiple-choice field for which the field `key` holds a free-text answer.
+
+        The result is empty if `key` is an independent field.
+        """
         for vendor in get_object(self._fields, key, "_meta").values():
             if get_text(vendor, "role") == "user_note":
                 return get_text(vendor, "questionId")

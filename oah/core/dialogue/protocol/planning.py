@@ -27,8 +27,11 @@ class Planning:
 def is_planning(latest: Planning | None, level: str, run_id: str, is_voided: Callable[[str], bool]) -> bool:
     """Return whether a run starts or continues in plan mode.
 
-    At the level `plan`, an approval lasts until its run ends. At other levels, the model has entered the mode, and an
-    approval or a new level ends it. A run that was rolled back has done neither.
+    At the permission level `plan`, a plan's approval lasts until its run ends. At other levels, only the model enters
+    plan mode, and an approval or a change of level ends the mode.
+
+    `is_voided` tells whether a run was rolled back. At those other levels, such a run counts as having neither entered
+    nor ended plan mode.
     """
     if latest is None or latest.level != level:
         return level == "plan"

@@ -36,9 +36,11 @@ class UsageMeter:
         self._streamed += parse_tokens(get_object(update, "_meta", "usage"))
 
     def take(self, response: Json, logged: Usage = UNKNOWN_USAGE) -> Usage:
-        """Return the usage since the previous call. A cost of zero means that the model has no known price.
+        """Return the usage since this method was last called.
 
-        Each source omits some calls, such as those of subagents, so the one with the most tokens counts.
+        Token counts come from the protocol, including the prompt's `response`, and from the program's log (`logged`).
+        Each source omits some model calls, such as those of subagents, so the source with the most tokens is used. A
+        reported cost of zero is treated as unknown, because it means that the model has no known price.
         """
         tokens = parse_tokens(get_object(response, "usage"))
         if tokens and self._cumulative_tokens:

@@ -86,7 +86,10 @@ class Waiting:
 
 @dataclass(frozen=True, slots=True)
 class Trying:
-    """The breaker is open, except for these sessions. Without a result by `until`, one more joins them."""
+    """The breaker is open, but `sessions` may start as trials.
+
+    If no trial has a result by `until`, one more session may start.
+    """
 
     until: datetime
     interval: timedelta
@@ -120,7 +123,7 @@ class Breaker:
 
     @property
     def is_open(self) -> bool:
-        """Whether it delays runs."""
+        """Whether the breaker is open, and so delays runs."""
         return not isinstance(self.state, Counting)
 
     @property
@@ -131,7 +134,10 @@ class Breaker:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerFault:
-    """A profile that cannot start on a worker, even without a session's settings. `runs` have met the fault."""
+    """A fault that keeps a profile from starting on a worker, even without a session's settings.
+
+    `runs` is the number of runs that have hit the fault.
+    """
 
     code: str
     reason: str

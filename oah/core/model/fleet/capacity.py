@@ -38,7 +38,7 @@ class Crowding:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Offer:
-    """What a worker tells the others in its pool, so that they can share ready runs."""
+    """A worker's load and free capacity. The workers of a pool exchange these to divide the ready runs."""
 
     worker_id: WorkerId
     slots: int

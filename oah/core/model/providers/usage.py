@@ -46,7 +46,7 @@ class Usage:
         return Usage(**{name: max(pair, default=None) for name, pair in known.items()})
 
     def since(self, earlier: Usage) -> Usage:
-        """Return what was added to an earlier total. It is unknown if nothing was."""
+        """Return this total minus an `earlier` total, or `UNKNOWN_USAGE` if they are equal."""
         if self == earlier:
             return UNKNOWN_USAGE
         values = {name: (getattr(self, name), getattr(earlier, name) or 0) for name in self.__slots__}
@@ -70,7 +70,10 @@ class Usage:
         return replace(self, unpriced_tokens=self.count_unpriced() or None)
 
     def with_unpriced(self, tokens: int) -> Usage:
-        """Return a total that states its tokens without a price, if its cost is known but incomplete."""
+        """Return a copy with `unpriced_tokens` set to `tokens`.
+
+        The field is None instead if `tokens` is not positive or no cost is known.
+        """
         return replace(self, unpriced_tokens=tokens if tokens > 0 and self.cost_usd is not None else None)
 
     def to_dict(self) -> dict[str, Any]:

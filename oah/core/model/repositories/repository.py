@@ -81,11 +81,12 @@ class GitRepository:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FinishedTurn:
-    """The agent's last completed turn, with which a later attempt of the same run resumes at the check.
+    """The agent's last completed turn. A later attempt of the run skips it and resumes at the repository's check.
 
     Attributes:
-        digest: Identifies the note with the reply, which is stored with the files. Files without it predate the turn.
-        requeues: The number of the run's manual requeues before the turn. A further one asks for a new turn.
+        digest: Identifies the note that holds the agent's reply. The note is stored with the session's files, so files
+            without it predate the turn.
+        requeues: The number of the run's manual requeues before the turn. After another requeue, the turn is repeated.
     """
 
     run_id: str
@@ -103,8 +104,9 @@ class FinishedTurn:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChangeTexts:
-    """What the agent wrote about the files `tree` on the commit `base`. A text that it did not give is None.
+    """The commit message and pull request texts that the agent wrote for a change.
 
+    The change leads from the commit `base` to the git tree `tree`. A text that the agent did not give is None.
     `for_pull_request` tells whether the agent was asked for `title` and `body`.
     """
 
@@ -131,11 +133,11 @@ class FileCopy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hold:
-    """A commit that waits for a writer before it is pushed.
+    """A commit that is not pushed until a person with write access to the repository releases it.
 
     Attributes:
-        files: The names of its sensitive files, as one line.
-        patch: Their changes. Unless `is_complete`, it is only the start.
+        files: The names of the commit's sensitive files, as one line.
+        patch: The diff of those files. It is truncated unless `is_complete`.
     """
 
     commit: str
@@ -146,9 +148,10 @@ class Hold:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Approval:
-    """Which automatic runs may publish all files of a change's session, as the run `run_id` has left them.
+    """Permission for automatic runs to publish the files of a session that belongs to a named change.
 
-    With the scope `schedule`, only the change's schedule may, because it continues its own unfinished turn.
+    It covers the files as the run `run_id` has left them. `scope` says which automatic runs may publish. With
+    `schedule`, only the runs of the change's schedule may, because they continue the schedule's own unfinished turn.
     """
 
     run_id: str

@@ -55,9 +55,10 @@ class HookSubject:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwedHooks:
-    """The facts for the final hook calls of a run that ended in its sleep, when it had no worker to make them.
+    """The data for the final hook calls that are still due for an ended run.
 
-    `stop_reason` is None if the run's deadline ended it.
+    The run ended while it waited for an answer without a process, so it had no worker to call the hooks. `stop_reason`
+    is None if the run's deadline ended it.
     """
 
     subject: HookSubject

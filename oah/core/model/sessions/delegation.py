@@ -63,13 +63,13 @@ class SharedFiles(SharedTree):
 
 
 class Delegated(TypedDict):
-    """The option of a session's child.
+    """The session option that links a child to its lead, and records the files that the lead has shared.
 
     Attributes:
-        files: Those of the first task, or None if the lead did not work in a git repository.
-        latest: Those of the latest further task.
-        earlier: The trees of the first task and of some later ones. A change can still start from them.
-        ignored: The ignored paths of all tasks, once there is more than one.
+        files: The lead's files at the child's first task, or None if the lead did not work in a git repository.
+        latest: The lead's files at the latest task, once there is more than one task.
+        earlier: The git trees of the first task and of some later ones. The child's diff can still start from them.
+        ignored: The git-ignored paths of all tasks, once there is more than one task.
     """
 
     lead: SessionId
@@ -132,9 +132,10 @@ class ChildState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Child:
-    """A lead's child. `run` is its active or else latest one.
+    """A session to which a lead has delegated. `run` is the child's active run, or else its latest run.
 
-    `applied` is the digest of its last change that the lead's files have, unless a later task has started from them.
+    `applied` is the digest of the child's last change that was merged into the lead's files. It no longer applies once
+    a later task has started from those files.
     """
 
     name: str
@@ -156,7 +157,7 @@ class Child:
 
 
 def read_delegated(session: Session) -> Delegated | None:
-    """Return the session's tie to its lead, if it is a child."""
+    """Return the option that links a child session to its lead, or None if the session is not a child."""
     return cast("dict[str, Any]", session.options).get(DELEGATED)
 
 

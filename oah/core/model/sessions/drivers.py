@@ -6,7 +6,11 @@ from typing import NamedTuple
 
 
 class Drivers(NamedTuple):
-    """Names of profiles, best first. The `successor` and the `fallback` of the `recommended` one may be empty."""
+    """The names of the profiles that can drive one agent program, in order of preference.
+
+    `successor` supersedes the `recommended` profile. `fallback` is used if neither is available. The successor and the
+    fallback may be empty.
+    """
 
     successor: str
     recommended: str

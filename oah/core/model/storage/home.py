@@ -118,7 +118,7 @@ def warnings_from_list(documents: Iterable[Mapping[str, Any]] | None) -> tuple[F
 
 
 def describe_way_back(snapshot: str) -> str:
-    """Return the advice for a run that has continued without this snapshot."""
+    """Say how to recover the files of a snapshot after a run has continued without it. `snapshot` is a blob key."""
     _, session_id, name = snapshot.rsplit("/", 2)
     return f"once its blobs are intact, get the earlier files with: oah session fork {session_id} --snapshot {name}"
 

@@ -27,7 +27,10 @@ _ADDRESS = re.compile(r"://|www\.", re.IGNORECASE)
 
 
 def defuse(markdown: str, limit: int = MAX_CHARACTERS, *, escaped_limit: int = _MAX_ESCAPED_CHARACTERS) -> str:
-    """Return Markdown that shows the same text and has no other effect. Text beyond `limit` is cut."""
+    """Escape Markdown so that it shows the same text, but triggers no mentions, quick actions or image loads.
+
+    The input is cut after `limit` characters. It is shortened again while the escaped text exceeds `escaped_limit`.
+    """
     document = Node(_build_parser().parse(printable(markdown[:limit])))
     text = _InertWriter().write_document(document)
     if len(text) > escaped_limit:
@@ -71,7 +74,10 @@ def _build_parser() -> Parser:
 
 class _InertWriter(Writer):
     def write_document(self, document: Node) -> str:
-        """Indent a code block that has a line like a quick action. The page shows it without that indentation."""
+        """Write the document, indenting each code block in which a line looks like a GitLab quick action.
+
+        The rendered page does not show that indentation.
+        """
         blocks = filter(None, map(self.write_block, document.children))
         return "\n\n".join(hang(" ", each) if re.search(f"\n{_QUICK_ACTION}", each) else each for each in blocks)
 

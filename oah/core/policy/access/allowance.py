@@ -75,9 +75,9 @@ class Verdict(StrEnum):
 
 
 def compute_capacities(open_files: int) -> dict[Resource, Capacity]:
-    """Return the capacities of a process with this limit on descriptors.
+    """Return the capacity of each resource for an API process that may have `open_files` file descriptors.
 
-    A quarter of them, up to 1,024, stays free for the stores, ordinary requests and health checks.
+    A quarter of the descriptors, up to 1,024, stays free for the stores, ordinary requests and health checks.
     """
     descriptors = open_files - min(open_files // 4, 1024)
     reserve = min(descriptors // 8, 1024)
@@ -90,7 +90,10 @@ def compute_capacities(open_files: int) -> dict[Resource, Capacity]:
 
 
 def decide(capacity: Capacity, *, cost: int, own: int, total: int) -> Verdict:
-    """Decide about a request of a workspace that holds `own` of the `total` in use."""
+    """Decide whether to admit a request that needs `cost` units of a resource.
+
+    `own` is the amount that the request's workspace already holds. `total` is the amount that all workspaces hold.
+    """
     if total + cost <= capacity.open or own + cost <= capacity.open + capacity.reserve - total:
         return Verdict.ADMIT
     return Verdict.OVER_SHARE if own else Verdict.FULL

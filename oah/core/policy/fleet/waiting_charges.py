@@ -44,7 +44,10 @@ def limit_claim(
 ) -> ClaimLimit:
     """Limit a claim so that each workspace leaves free the number of idle slots that `charges` gives for it.
 
-    The subagents of a workspace `with_parents` may use every idle slot, because those parents wait for them.
+    The worker has `idle` free slots, of which `reserve` are kept for subagents. Each run needs `weight` slots.
+
+    `with_parents` names the workspaces with runs that wait for their subagents. The subagents of those workspaces may
+    use every idle slot.
     """
     sessions = idle // weight
     barred: list[tuple[WorkspaceId, ReadyClass]] = []

@@ -58,7 +58,10 @@ def intersect(first: Hosts, second: Hosts) -> Hosts:
 
 
 def require_within(requested: Hosts, limit: Hosts, *, owner: str) -> None:
-    """Raise Forbidden `hosts_forbidden` if a list allows more than the one of `owner`."""
+    """Raise Forbidden `hosts_forbidden` if `requested` allows a host or port that `limit` does not.
+
+    `owner` names the source of `limit` in the error message. Nothing is checked if either list is None.
+    """
     if requested is None or limit is None:
         return
     allowed = expand(limit)

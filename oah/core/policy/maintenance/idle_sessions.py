@@ -69,7 +69,7 @@ class Activity:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of examining a session's files. `work` is None if they hold none."""
+    """The result of searching a session's files for work to keep. `work` is the kind of work found, or None."""
 
     work: KeepReason | None
 
@@ -95,7 +95,7 @@ class IdleSession:
 
 
 def find_use(idle: IdleSession) -> KeepReason | None:
-    """Return why more runs are expected."""
+    """Return why an idle session is expected to get more runs, or None if it is not."""
     if idle.is_busy:
         return KeepReason.BUSY
     if idle.is_held:
@@ -136,7 +136,10 @@ def worktree_has_hidden_work(files: Mapping[str, bytes]) -> bool:
 
 
 def _may_have_staged(index: bytes | None) -> bool:
-    """A checkout, commit or reset caches the root tree in the index. Staging a change sets its entry count to -1."""
+    """Return whether the content of a git index file may hold staged changes.
+
+    A checkout, commit or reset caches the root tree in the index. Staging a change sets that tree's entry count to -1.
+    """
     return index is not None and _CACHED_ROOT_TREE.search(index) is None
 
 

@@ -106,10 +106,10 @@ def plan_pruning(rules: RetentionRules) -> tuple[PruneStep, ...]:
 
 
 def compute_pause(worked: timedelta, *, has_deleted: bool, interval: timedelta) -> timedelta:
-    """Return the pause before an unfinished scan continues.
+    """Return the pause before an unfinished retention scan continues, which is at most `interval`.
 
-    Deleting takes at most half of the time, which leaves the database to dispatch. Scanning over records that must stay
-    takes a tenth.
+    `worked` is the duration of the last pass. A scan that deletes records works half of the time, which leaves the
+    database free to dispatch runs. A scan that has deleted nothing works a tenth of the time.
     """
     return min(worked * (1 if has_deleted else 9), interval)
 

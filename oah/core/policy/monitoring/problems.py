@@ -150,7 +150,10 @@ class WakeChain:
 
 
 def describe_breaker(found: OpenBreaker, now: datetime) -> DetectedProblem:
-    """Return the problem of an open breaker. The incident includes the failures before earlier breakers closed."""
+    """Describe an open circuit breaker as a problem.
+
+    The breaker may have closed and reopened during one incident. The problem then includes the earlier failures too.
+    """
     breaker = found.breaker
     circuit = breaker.circuit
     since = _find_start(breaker.since, (each.ended_at for each in found.failed))
@@ -298,7 +301,7 @@ def find_failures(
 
 
 def grade_failures(problem: DetectedProblem, endings: Iterable[Endings]) -> DetectedProblem:
-    """Make a problem an error if it is behind the failures of a pool in which many runs fail."""
+    """Return the problem, with the severity `ERROR` if it explains failures in a pool where many runs fail."""
     if problem.kind not in _CAUSES_OF_FAILURES:
         return problem
     pools: dict[str, list[Endings]] = defaultdict(list)
@@ -408,7 +411,7 @@ def find_silence(runs: Iterable[SilentRun]) -> Iterator[DetectedProblem]:
 
 
 def find_wake_chains(chains: Iterable[WakeChain]) -> Iterator[DetectedProblem]:
-    """Yield a problem for each long chain."""
+    """Yield a problem for each chain in which agents have woken each other at least `MIN_WAKE_CHAIN` times."""
     for chain in (each for each in chains if each.length >= MIN_WAKE_CHAIN):
         yield DetectedProblem(
             kind=ProblemKind.WAKE_CHAIN,
@@ -457,7 +460,10 @@ def describe_dead_letters(found: Tally) -> DetectedProblem:
 
 
 def describe_flood(backlog: Backlog, pool: str, since: datetime, slots: int) -> DetectedProblem:
-    """Return the problem of a flood. The cure leaves half of the pool's slots to the other workspaces."""
+    """Describe the problem of one workspace whose queued runs fill a shared pool.
+
+    The suggested command caps that workspace at half of the pool's `slots`.
+    """
     return DetectedProblem(
         kind=ProblemKind.FLOOD,
         culprit=backlog.workspace,
@@ -472,7 +478,11 @@ def describe_flood(backlog: Backlog, pool: str, since: datetime, slots: int) -> 
 
 
 def count_charged_runs(workers: Iterable[WorkerReport], workspace_id: WorkspaceId, pool: str) -> int:
-    """Count a workspace's waiting runs on those of a pool's workers that leave it less room for that reason."""
+    """Count a workspace's waiting runs on the pool's crowded workers.
+
+    A crowded worker has more waiting runs than it allows. It accepts fewer new runs from the workspaces that cause that
+    excess.
+    """
     crowded = (each.crowding for each in workers if each.crowding and pool in each.served_pools)
     return sum(each.waiting.get(workspace_id, 0) for each in crowded)
 

@@ -165,7 +165,7 @@ def find_wait_reason(view: WaitingRunView) -> WaitReason | None:
 def explain_queued_runs(views: Sequence[WaitingRunView]) -> list[WaitReason]:
     """Return why each queued run is waiting. All views must have the same workers and leader.
 
-    The workers are checked once for all runs that need the same of them.
+    Runs with equal requirements, such as their lane and workspace, share one check of the workers.
     """
     verdicts: dict[Hashable, WaitReason] = {}
 

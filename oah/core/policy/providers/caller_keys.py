@@ -30,8 +30,8 @@ class CallerKeys:
         user: The user's home and variables, if the agent may run as its user.
         configuration: The settings of that user's program.
         distrusts_project: Whether those settings mark the session's project as untrusted.
-        delegates: The same for each agent to which the session may delegate.
-        env: For such an agent, the provider variables that a session of its own would store.
+        delegates: The `CallerKeys` of each agent to which the session may delegate.
+        env: In an entry of `delegates`, the provider variables that a new session with that agent would store.
         original: The user's directory of which the session has a copy. The worker adds it.
     """
 

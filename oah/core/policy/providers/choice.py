@@ -62,9 +62,10 @@ class UserProvider:
     prefers_settings: bool = False
 
     def choose(self, own: Collection[str] = ()) -> ProviderChoice:
-        """Combine the sources for a session that sets the variables `own` itself.
+        """Choose the provider from the user's environment and the agent program's settings.
 
-        Settings that name a destination apply as a whole or not at all, because their key is meant for it.
+        `own` names the variables that the session sets itself. Settings that name a destination apply as a whole or not
+        at all, because their key is meant for that destination.
         """
         settings = {name: value for name, value in self.settings.items() if name != self.rules.settings_variable}
         exported = self._select(self.environment)
@@ -94,9 +95,10 @@ class UserProvider:
     def pass_to_session(
         self, env: Mapping[str, EnvValue], default_env: Mapping[str, EnvValue], *, shared: bool
     ) -> PassedVariables | None:
-        """Return the additions to a new session's `env`. Raises InvalidRequest.
+        """Return the user's provider variables to add to a new session's `env`. Raises InvalidRequest.
 
-        On a `shared` server, a session with a key of its own gets None: that key was not meant for the user's address.
+        `default_env` has the workspace's default variables. On a `shared` server, the result is None if the session has
+        its own key. That key was not meant for the provider address that the user has configured.
         """
         own = {**default_env, **env}
         choice = self.choose(own)
@@ -154,7 +156,12 @@ def _pick(variables: Mapping[str, str], patterns: Iterable[str]) -> dict[str, st
 def _protect_own_key(
     provider: Provider, own: Mapping[str, EnvValue], passed: Mapping[str, EnvValue]
 ) -> dict[str, EnvValue]:
-    """Keep a session's key at its own destination, and the user's keys away from there. Raises InvalidRequest."""
+    """Return the user's variables that may be passed to a session that has its own provider key.
+
+    `own` has the session's variables, and `passed` has the user's. If only the session names a provider address, the
+    user's credentials are left out. Raises InvalidRequest if they name different addresses, because the session's key
+    would go to the wrong one.
+    """
     names = [name for name in provider.destination_names if name in own]
     for name in names:
         if passed.get(name, own[name]) != own[name]:

@@ -32,9 +32,9 @@ class Provider:
     Attributes:
         kind: The variables that the program reads for this provider.
         url: The address that the variables name, directly or through a region. Empty if they name none.
-        default_url: The address without one. Empty if it depends on a variable.
+        default_url: The address to use if `url` is empty. Empty if it depends on a variable.
         keys: Those of `kind.keys` that are set.
-        headers: The variable with further request headers.
+        headers: The variable with extra request headers.
         switches: The values that make the program use this kind, and no other.
     """
 
@@ -107,7 +107,10 @@ def uses_gateway(rules: ProviderRules, env: Mapping[str, str]) -> bool:
 
 
 def _add_undeclared(kind: ProviderKind, rules: ProviderRules) -> ProviderKind:
-    """Add the variables that a profile lists in `provider_env` without a role. Their names decide it."""
+    """Return `kind` with the variables that a profile lists in `provider_env` without declaring their role.
+
+    A variable's name decides whether it counts as a credential or as part of the provider's address.
+    """
     names = [name for name in rules.caller_variables if name not in (*rules.keys, rules.endpoint, *rules.selectors)]
     return replace(
         kind,

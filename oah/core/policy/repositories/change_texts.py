@@ -81,7 +81,7 @@ def choose_text(callers: str | None, agents: str | None, overrules: Overruling) 
 
 
 def ask_for_texts(summary: ChangeSummary, *, commit: bool, pull_request: bool, check_result: str = "") -> str:
-    """Return the prompt that asks the agent for the texts.
+    """Return the prompt that asks the agent for a `commit` message, a `pull_request`'s texts, or both.
 
     The prompt contains no closing tags, so a reply that merely echoes it is not mistaken for an answer.
     """
@@ -129,7 +129,7 @@ def read_texts(reply: str, asked: ChangeTexts) -> ChangeTexts:
 
 
 def enclose(title: Text, body: Text) -> str:
-    """Return the part of a new description that `revise` can update."""
+    """Enclose a new pull request's description in the HTML comments that let `revise` update it later."""
     return _format(title.mark, body.value, body.mark)
 
 

@@ -29,10 +29,14 @@ def list_pinning_globs(setup_inputs: Sequence[str]) -> list[str]:
 
 
 def find_proxy_address(path: str, added: Iterable[str], *, proxy: str, user_values: Iterable[str]) -> str | None:
-    """Return the first of the loopback addresses that a session has added to a file, if it is a proxy's.
+    """Return the first address in `added` that may belong to a worker's proxy, or None.
 
-    The session may have had another worker, and so another port. In a lock file, every address therefore counts,
-    unless one of the user's variables names its port. Other inputs may name a server for development.
+    `added` has the loopback addresses that the session has added to the file `path`. An address with the port of the
+    current `proxy` always counts.
+
+    The session may have run on another worker, whose proxy had another port. In a lock file, any other port therefore
+    counts too, unless the user's variables (`user_values`) name it. In other files, such a port may belong to a
+    development server.
     """
     own_port = proxy.rpartition(":")[2]
     is_lock = any(fnmatchcase(posixpath.basename(path), name) for name in _PINNING_NAMES)

@@ -87,7 +87,7 @@ def describe_git_workflow(branch: str, *, copies_review: bool) -> str:
 
 
 def describe_check_result(command: str | None, status: CheckStatus) -> str:
-    """Tell the agent that describes its change how that was checked."""
+    """Describe the result of the repository's check for `ask_for_texts`. The text is empty if no check has run."""
     if not command or status == "not_run":
         return ""
     return f"OAH has run this check on the final files, and it {status}:\n{command}"
@@ -114,7 +114,11 @@ def describe_new_base(lost: str, base: str) -> str:
 
 
 def describe_salvage(*, moved: Sequence[str], lost: Sequence[str], files: Sequence[str]) -> list[str]:
-    """Name the parts of a clone that a repair has changed or given up."""
+    """Return notes about the data that the repair of a damaged clone has changed or lost.
+
+    `moved` names the refs whose commits got new IDs, and `lost` those whose history is gone. `files` names the files
+    whose old content is gone.
+    """
     notes = (
         (moved, "the commits of {} were kept under new IDs"),
         (lost, "the history of {} is lost"),

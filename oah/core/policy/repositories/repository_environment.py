@@ -54,12 +54,13 @@ def resolve_environment(
     defaults: Mapping[str, Any],
     watch: Mapping[str, Any],
 ) -> RepositoryEnvironment:
-    """Combine the sources.
+    """Combine a repository's environment file with its stored settings into the effective definition.
 
     Args:
         stored: The stored repository.
-        file: Its file.
-        stored_env: Its variables. A session has already merged them with the other stored ones, and passes the result.
+        file: The repository's environment file.
+        stored_env: The stored repository's variables. For a session, they are already merged with the variables from
+            the other stored sources.
         defaults: The workspace's default session fields.
         watch: The session fields of the repository's watch.
     """
@@ -119,7 +120,10 @@ def _describe_missing_grant(stored: GitRepository, file: EnvironmentFile, name: 
 
 
 def choose_file_ref(definition: Mapping[str, Any], base_branch: str) -> str | None:
-    """Return the ref whose file applies, or None for the default branch. A session's own fields have no influence."""
+    """Return the git ref from which to read the environment file, or None for the default branch.
+
+    `definition` has the stored repository's fields. A session cannot override them for this choice.
+    """
     if any(fnmatchcase(base_branch, pattern) for pattern in definition.get("environment_branches", ())):
         return base_branch
     ref: str | None = definition.get("ref") or definition.get("base")
@@ -127,7 +131,7 @@ def choose_file_ref(definition: Mapping[str, Any], base_branch: str) -> str | No
 
 
 def list_file_paths(definition: Mapping[str, Any]) -> list[str]:
-    """Return the places of the file, in order of preference."""
+    """Return the paths at which a repository's environment file may be, in order of preference."""
     return [f"{definition['directory']}/{FILE_NAME}", FILE_NAME] if "directory" in definition else [FILE_NAME]
 
 

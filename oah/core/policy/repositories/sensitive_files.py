@@ -60,6 +60,6 @@ def describe_hold(hold: Hold) -> str:
 
 
 def add_to_status(line: str, sensitive: Iterable[str]) -> str:
-    """Extend a pull request's status line."""
+    """Append the names of the `sensitive` files, if any, to a pull request's status line."""
     names = name_files(list(sensitive))
     return f"{line} **Sensitive files:** {names}." if names else line

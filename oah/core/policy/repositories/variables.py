@@ -23,7 +23,8 @@ _MIN_REPLACED_CHARACTERS = 6
 def is_forbidden(name: str, rules: ProviderRules | None, session_env: Mapping[str, str]) -> bool:
     """Return whether a variable could change OAH's settings, the proxy, or the agent's provider or permissions.
 
-    A program's own variables share the first word of its key or of its settings' location.
+    A name is also forbidden if it has the same first word as the program's variables for its key, address or settings.
+    For example, a key in `ACME_API_KEY` forbids all of `ACME_*`.
     """
     if is_reserved_variable(name) or not VARIABLE_NAME.fullmatch(name):
         return True
