@@ -138,7 +138,7 @@ class Turn:
         self.do_say(json.dumps(self._conversation.prompts[:-1]))
 
     def do_sleep(self, seconds: str) -> None:
-        """Work for a while."""
+        """Run the scripted `sleep` command: simulate work by waiting, and keep receiving messages meanwhile."""
         deadline = time.monotonic() + float(seconds)
         with suppress(queue.Empty):
             while True:

@@ -195,7 +195,7 @@ def run_requeue_directly(
 ) -> Job:
     """Create and run a requeue job in this process, for `--direct`.
 
-    Progress is reported to `on_progress`. If this process dies, the leader re-enqueues the job.
+    `seen` receives the job as it progresses. If this process dies, the leader re-enqueues the job.
     """
     clock, ids = SystemClock(), SystemIds()
     job = requeue.create_requeue_job(store, NullJobQueue(), ids, workspace_id=None, where=where, by=by, reason=reason)

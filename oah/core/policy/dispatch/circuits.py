@@ -76,7 +76,11 @@ def find_repository_circuit(session: Session) -> Circuit | None:
 
 
 def is_in_scope(breaker: Breaker, circuit: Circuit) -> bool:
-    """Return whether a session uses the outside system in the same way as a breaker's failed sessions."""
+    """Return whether a breaker applies to a session. `circuit` describes that session's use of an outside system.
+
+    The circuit IDs must match. So must the scopes, unless the breaker is general. A breaker for a fault that follows
+    the agent's work applies only to sessions that push.
+    """
     if breaker.follows_work and not circuit.pushes:
         return False
     return circuit.id == breaker.circuit.id and (breaker.is_general or circuit.scope == breaker.circuit.scope)

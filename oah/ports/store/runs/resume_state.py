@@ -57,10 +57,12 @@ class ConversationStore(Protocol):
     def record_checkpoint(
         self, fence: RunFence, home: SessionHome | None, usage: Usage, *, uploads_saved: bool = False
     ) -> bool:
-        """Store a checkpoint, if there is one, and count the attempt's usage so far. Return False if fenced out.
+        """Store `home` as a checkpoint, if given, and count the attempt's usage so far. Return False if fenced out.
 
-        Repeating the call or settling the attempt counts only the usage beyond that. `uploads_saved` deletes the
-        written uploads, which would otherwise replace the agent's edits on another host.
+        Repeating the call or settling the attempt counts only the usage beyond that.
+
+        `uploads_saved` says that the checkpoint includes the uploaded files that the worker has written to disk. Their
+        stored uploads are then deleted, because they would replace the agent's edits on another host.
         """
         ...
 
