@@ -103,7 +103,7 @@ class StepCalls(ClientBase):
         return self._fetch(documents.RunState, "POST", f"/v1/runs/{quote_id(run_id)}/wait", body=body)
 
     def resume_run(self, run_id: Ref) -> documents.RunState:
-        """End a run's wait.
+        """End a run's wait for a person or an external event.
 
         Args:
             run_id: ID of the run.

@@ -284,7 +284,7 @@ class TurnResult:
         keep_warm: The agent is alive and idle, and can be reused for the session's next run.
         tree_empty: All agent processes are verified to have exited. Always False with `keep_warm`.
         recording: Blob key of this attempt's asciicast.
-        dropped_bytes: Output dropped before it was read, reported by the `output_truncated` event.
+        dropped_bytes: Output dropped before it was read, reported in `oah_output_truncated_total`.
         delivery: Whether the program accepted the input, or None if the driver does not check.
         output_cut: The start of the reply scrolled off screen. `output` notes this; the recording has it.
         usage: Usage of this whole turn, including the part before a question. Ignored in a `waiting` result.

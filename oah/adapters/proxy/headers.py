@@ -44,7 +44,7 @@ def _insert_keys(value: bytes, keys: Mapping[str, str]) -> bytes:
 
 
 def _decode_basic(value: bytes) -> bytes | None:
-    """Return the `USER:PASSWORD` of Basic authentication if it has a placeholder."""
+    """Return the `USER:PASSWORD` of Basic authentication if it contains a placeholder for a secret."""
     scheme, _, encoded = value.partition(b" ")
     with suppress(ValueError):
         if scheme.lower() == b"basic" and _PLACEHOLDER.search(decoded := base64.b64decode(encoded)):

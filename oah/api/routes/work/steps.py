@@ -133,7 +133,7 @@ def begin_wait(run_id: PathId, body: WaitBody, state: ApiStateDep, caller: Calle
 
 @router.post("/resume", **returns(documents.RunState, 202), **needs_run_access())
 def resume_run(run_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
-    """End a run's wait."""
+    """End a run's wait for a person or an external event."""
     return json_response(_status_document(_build_step_service(state, caller, run_id).resume().run), 202)
 
 

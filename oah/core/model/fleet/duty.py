@@ -8,7 +8,13 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Duty:
-    """The pools to serve, with their callers' values of `PATH` and the repositories of their sessions' worktrees."""
+    """The work that a local supervisor assigns to its worker.
+
+    Attributes:
+        pools: The pools whose sessions the worker claims.
+        paths: The `PATH` of each command that submits runs to those pools.
+        repositories: The local git repositories in which those sessions have worktrees.
+    """
 
     pools: Sequence[str] = ()
     paths: Sequence[str] = ()

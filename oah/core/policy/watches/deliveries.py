@@ -62,7 +62,11 @@ def list_named_items(delivery: Delivery, threads: Sequence[Thread]) -> list[Item
 
 
 def needs_survey(delivery: Delivery, threads: Sequence[Thread]) -> bool:
-    """Return whether a delivery can concern any of OAH's pull requests: a push to their base, or an unknown event."""
+    """Return whether a forge's webhook delivery requires checking all of OAH's pull requests in the repository.
+
+    That is so after a push to the base branch of one of them, or after an unknown event. `threads` are the issues and
+    pull requests that OAH follows there.
+    """
     if delivery.item or delivery.commit:
         return False
     bases = (each.seen and each.seen.base for each in threads if each.is_surveyed)

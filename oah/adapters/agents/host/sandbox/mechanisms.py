@@ -140,7 +140,10 @@ class KernelSandbox:
 
 
 def find_mechanism(uid: int | None, gid: int | None) -> Mechanism | None:
-    """Return the best mechanism that works for agents of this user. Raises Unavailable."""
+    """Return the best kernel mechanism that can isolate agents of this user, or None if none works.
+
+    Raises `Unavailable` if a mechanism cannot be tested.
+    """
     candidates: dict[Mechanism, bool] = {
         "root namespaces": os.geteuid() == 0,
         # Root would keep its capabilities in the namespace across exec, and could remove the mounts.
