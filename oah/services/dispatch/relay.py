@@ -37,7 +37,7 @@ class RelayRuns:
     limit: int = 1_000
 
     def __call__(self, epoch: EpochId) -> int:
-        """Enqueue one page, oldest first, and return the count.
+        """Enqueue up to `limit` runs that have not reached Redis, oldest first, and return their number.
 
         After `Unavailable`, `Backpressure` or `EpochMismatch`, the next pass retries.
         """

@@ -91,7 +91,7 @@ def _find_run(transaction: Transaction, run_id: RunId) -> Run | None:
 
 
 def _to_optional_int(value: Any) -> int | None:
-    """Convert an age to an integer, keeping None for a limit that is not set."""
+    """Convert a number from SQL to an integer, and keep NULL as None."""
     return None if value is None else int(value)
 
 

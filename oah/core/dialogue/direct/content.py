@@ -10,7 +10,7 @@ from oah.core.dialogue.protocol.fields import Json, get_list, get_text
 
 @dataclass(frozen=True, slots=True)
 class ModelQuestion:
-    """A question of the model. Each option is a label, or an object with `label` and `description`."""
+    """A question that the model asks the user. Each option is a label, or an object with `label` and `description`."""
 
     text: str
     options: Sequence[object]

@@ -95,6 +95,8 @@ def plan_continuation(found: OpenTurn, restored: TurnPosition | None, steps: Ite
 def reaches_question(answer: Answer, restored: str | None, continuation: Continuation, steps: Iterable[Step]) -> bool:
     """Return whether a woken run's conversation is complete up to the tool call that `answer` is about.
 
+    A run sleeps when it gives up its worker during a long wait for an answer. The answer wakes it.
+
     `restored` is the key of the checkpoint that the conversation comes from, or None if it does not come from one. The
     checkpoint taken when the run fell asleep contains every call, whatever its timestamp says. Any other checkpoint is
     older.
