@@ -427,6 +427,10 @@ class SessionStore(Protocol):
         """
         ...
 
+    def has_expired_runs(self, session_id: SessionId) -> bool:
+        """Return whether retention has deleted any of a session's runs."""
+        ...
+
     def is_submitted(self, workspace_id: WorkspaceId, idempotency_key: str) -> bool:
         """Return whether a submit has used this idempotency key."""
         ...

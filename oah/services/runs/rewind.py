@@ -15,7 +15,7 @@ from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import Session
 from oah.core.options import REWOUND_TO, SessionOptions
 from oah.core.policy.access import admission
-from oah.errors import InvalidRequest, NotFound
+from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.types import Idempotency, RunFilter
 from oah.services.runs.fork import ForkSession, require_own_directory
 from oah.services.runs.sessions import hash_request
@@ -34,7 +34,8 @@ class RewindSession:
         """Rewind to the end of a run, by default the latest completed run.
 
         `key` is an idempotency key, not the session key. Returns the fork, and whether `key` was used before. Raises
-        the errors of `ForkSession`, InvalidRequest, or Conflict `session_busy` or `session_key_taken`.
+        the errors of `ForkSession`, InvalidRequest, or Conflict `session_busy`, `session_key_taken` or
+        `snapshot_unavailable`.
         """
         if session.key is None:
             raise InvalidRequest(f"session {session.id} has no key to move", hint="fork it without rewind")
@@ -57,10 +58,18 @@ class RewindSession:
         """Return the session's latest completed run.
 
         If the session came from a rewind and has completed no run since, return the run to which it was rewound.
+        None means that no run has ever completed. Raises Conflict if retention may have deleted the run.
         """
         completed = RunFilter(session_id=session.id, status=(RunStatus.COMPLETED,), limit=1)
+        for run in self.fork.runs.list_runs(completed).items:
+            return run.id
+        if self.fork.sessions.has_expired_runs(session.id):
+            raise _refuse_expired(session)
         earlier = cast(RunId | None, session.options.get(REWOUND_TO))
-        return next((run.id for run in self.fork.runs.list_runs(completed).items), earlier)
+        try:
+            return None if earlier is None else self.fork.runs.get_run(earlier, session.workspace_id).id
+        except NotFound:
+            raise _refuse_expired(session) from None
 
     def _find_origin(self, session: Session, run_id: RunId) -> Session:
         """Return the session in which a run executed, or raise NotFound if it belongs to another conversation.
@@ -72,3 +81,11 @@ class RewindSession:
         if (origin.key, origin.lane.profile, origin.cwd) != (session.key, session.lane.profile, None):
             raise NotFound(f"run {run_id} does not belong to the conversation of session {session.id}")
         return origin
+
+
+def _refuse_expired(session: Session) -> Conflict:
+    return Conflict(
+        f"retention has deleted the last good state of session {session.id}, so nothing was changed",
+        code="snapshot_unavailable",
+        hint="send another message, or close the session to start an empty conversation under its key",
+    )

@@ -1,10 +1,13 @@
 """A key's conversation takes new settings between runs, and can return to an earlier run."""
 
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
 from oah.client import ApiWarning, KeyedSession
+from oah.core.policy.maintenance.retention import RetentionKind
+from oah.errors import Conflict
 from tests.support.agents.scripted_agent import failure, hold, reply
 from tests.support.harnesses.attempts import AGENT
 
@@ -66,3 +69,27 @@ def test_rewind_returns_to_the_last_completed_run_again_and_again(site):
     assert latest["output"] == "one two"
     site.client.fork_session(latest["session_id"], run_id=first["id"], rewind=True)
     assert site.result(submit(site))["output"] == "one"
+
+
+def expire_runs(site):
+    """Run retention as if every finished run were older than its period."""
+    retention, age = site.store.retention, timedelta(0)
+    retention.prune(RetentionKind.EVENTS, age, after=None, limit=100)
+    assert retention.prune_runs(retention.find_prunable_runs(age, after=None, limit=100).ids, age)
+
+
+def test_rewind_refuses_if_its_run_has_expired(site):
+    site.agent.will(write("one", reply()), failure("provider_error"))
+    site.result(submit(site))
+    expire_runs(site)
+    session = site.result(submit(site))["session_id"]
+    with pytest.raises(Conflict, match="retention") as refused:
+        site.client.fork_session(session, rewind=True)
+    assert refused.value.code == "snapshot_unavailable"
+    assert [(each["id"], each["state"]) for each in site.client.sessions(key="ticket-7")] == [(session, "open")]
+
+
+def test_rewind_of_a_conversation_that_never_completed_a_run_starts_over(site):
+    site.agent.will(failure("provider_error"))
+    session = site.result(submit(site))["session_id"]
+    assert site.client.fork_session(session, rewind=True)["key"] == "ticket-7"

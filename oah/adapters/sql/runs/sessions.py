@@ -22,7 +22,7 @@ from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.runs.session_audit import WORKSPACE_INDEX, audit_session, was_open
 from oah.adapters.sql.runs.session_keys import assign_key, locked_key, select_latest, select_submitted
 from oah.adapters.sql.runs.session_settings import apply_pending_settings, change_settings, require_lasting_change
-from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, runs, sessions, workspaces
+from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, run_events, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.sessions.session import HoldReason, Session, SessionState
 from oah.core.model.storage.path_moves import PathMoves
@@ -239,6 +239,15 @@ class SessionRepository(Repository):
             insert_session(transaction.connection, new)
             assign_key(transaction, workspace_id, key, new.id)
             return _get_session(transaction.connection, new.id, workspace_id)
+
+    def has_expired_runs(self, session_id: SessionId) -> bool:
+        # A requeue also takes a position, so the count alone proves nothing. A run's events are deleted before it.
+        submitted = sessions.c.next_position - 1 - sessions.c.front_position
+        remaining = select(func.count()).where(runs.c.session_id == session_id).scalar_subquery()
+        has_first_event = select(run_events.c.number).filter_by(session_id=session_id, number=1).exists()
+        query = select(sessions.c.id).where(sessions.c.id == session_id, remaining < submitted, ~has_first_event)
+        with self._database.read() as connection:
+            return connection.scalar(query) is not None
 
     def is_submitted(self, workspace_id: WorkspaceId, idempotency_key: str) -> bool:
         with self._database.read() as connection:
