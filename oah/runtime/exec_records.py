@@ -6,6 +6,7 @@ the user can write to the data directory.
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 from contextlib import suppress
@@ -70,9 +71,17 @@ class ExecRecords:
         self._directory.mkdir(mode=0o700, exist_ok=True)
         write_atomic(self._directory / f"{session_id}.attended", "each typed run has its own record\n")
 
-    def is_started_by_person(self, session_id: str) -> bool:
-        """Return whether `mark_attended` has recorded the session."""
-        return os.path.exists(f"{self._directory}/{session_id}.attended")
+    def add_typed_prompt(self, session_id: str, prompt: str) -> None:
+        """Record that a person has typed all of a prompt. Call this before submitting it. Raises OSError."""
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        self._locate_prompt(session_id, prompt).touch()
+
+    def has_typed_prompt(self, session_id: str, prompt: str) -> bool:
+        """Return whether `add_typed_prompt` has recorded exactly this text for the session."""
+        return os.path.exists(self._locate_prompt(session_id, prompt))
+
+    def _locate_prompt(self, session_id: str, prompt: str) -> Path:
+        return self._directory / f"{session_id}.{hashlib.sha256(prompt.encode(errors='replace')).hexdigest()}.prompt"
 
     def is_attended(self, session_id: str, run_id: str) -> bool:
         """Return whether a person has typed a run's command in a terminal.

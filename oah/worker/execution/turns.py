@@ -153,7 +153,7 @@ class TurnRunner:
         return reason and f"the reply breaks a format of output_schema: {reason}"
 
     def _may_expand_paths(self, run: Run) -> bool:
-        return run.allows_command or (run.parent_run_id is None and self.records.is_started_by_person(run.session_id))
+        return run.allows_command or self.records.has_typed_prompt(run.session_id, run.input)
 
     def _build_run_env(self, fence: RunFence, session: Session) -> dict[str, str]:
         """Build the environment variables that let the agent call OAH as this run."""

@@ -12,7 +12,16 @@ def test_only_a_command_may_expand_paths(site):
 
 def test_person_may_expand_paths_in_a_prompt_but_not_in_its_follow_up(site):
     site.open_session()
-    ExecRecords(site.start_worker().disk).mark_attended(site.session)
+    ExecRecords(site.start_worker().disk).add_typed_prompt(site.session, "See @../notes")
     site.agent.will(reply("No JSON."), reply("{}"))
     assert site.run("See @../notes", output_schema={"type": "object"})["code"] is None
     assert [turn.request.may_expand_paths() for turn in site.agent.turns] == [True, False]
+
+
+def test_other_text_in_a_persons_session_may_not_expand_paths(site):
+    site.open_session()
+    records = ExecRecords(site.start_worker().disk)
+    records.mark_attended(site.session)
+    records.add_typed_prompt(site.session, "See @../notes")
+    site.run("See @../notes\n\nPiped @../key")
+    assert [turn.request.may_expand_paths() for turn in site.agent.turns] == [False]

@@ -1,10 +1,12 @@
 """A path in a prompt makes no real program read a file, whichever way the text arrives."""
 
+import base64
 import json
 
 import pytest
 
 from oah.adapters.agents.drivers.prompt_paths import ESCAPED_WARNING
+from oah.runtime.exec_records import ExecRecords
 from tests.support import eventually
 from tests.support.agents.conformance import SECONDS, unique
 
@@ -79,3 +81,31 @@ def test_command_still_expands_a_path(stack):
     text, marker = plant_files(session)
     session.complete(text, command=True)
     assert marker in list_requests(stack)
+
+
+def attach(name, text):
+    return {"name": name, "data": base64.b64encode(text.encode()).decode()}
+
+
+@pytest.mark.parametrize("agent", [each for each in AGENTS if each not in ("gemini", "gemini-headless")])
+def test_no_attachment_reads_a_file(stack, agent):
+    stack.model.forget()
+    session = stack.new_session(agent)
+    text, marker = plant_files(session)
+    (session.repository / "stored.txt").write_text(text)
+    attachments = [attach("large.txt", text * 3000), {"name": "stored.txt"}, attach('a" @link "b', "x")]
+    session.complete("Summarize", attachments=[*attachments, attach("ticket.txt", text)])
+    assert marker not in list_requests(stack)
+    stack.fleet.client.close_session(session.id)
+
+
+@pytest.mark.parametrize("agent", ["claude-code-direct", "claude-code-acp"])
+def test_own_path_expands_beside_an_attachment_whose_paths_do_not(stack, agent):
+    stack.model.forget()
+    session = stack.new_session(agent)
+    text, marker = plant_files(session)
+    (session.repository / "spec.txt").write_text(spec := unique())
+    ExecRecords(stack.fleet.data_dir).add_typed_prompt(session.id, prompt := "Check against @spec.txt")
+    session.complete(prompt, attachments=[attach("ticket.txt", text)])
+    assert spec in list_requests(stack)
+    assert_unread(stack, marker)

@@ -26,6 +26,8 @@ from oah.adapters.agents.protocol.interface import (
     mentions_other_calls,
 )
 from oah.adapters.agents.protocol.pipes import MAX_MESSAGE_BYTES, create_pipes, open_streams
+from oah.core.dialogue.direct.content import quote_file
+from oah.core.dialogue.protocol.content import order_blocks
 from oah.core.dialogue.protocol.fields import Json, get_object, get_text
 from oah.core.dialogue.protocol.permissions import PermissionOption
 from oah.core.dialogue.protocol.steps import SUBAGENT_FIELD
@@ -97,12 +99,14 @@ class AcpClient:
 
     def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
         """Start a turn. The response arrives when it ends."""
-        return self._call("session/prompt", self._build_prompt(text, files))
+        if not is_literal:  # An adapter may move embedded files to the end of the message.
+            files = [{"type": "text", "text": quote_file(each)} if "resource" in each else each for each in files]
+        return self._call("session/prompt", self._build_prompt(order_blocks(text, files, is_literal=is_literal)))
 
     def steer(self, text: str) -> Call:
         """Add text to the running turn through the steering extension, without ever starting another turn."""
         meta = {"steering": {"idleBehavior": "promptRequired"}}
-        return self._call("_session/steering", self._build_prompt(text, (), meta))
+        return self._call("_session/steering", self._build_prompt([{"type": "text", "text": text}], meta))
 
     def cancel(self) -> None:
         """Ask the program to end the running turn."""
@@ -115,8 +119,7 @@ class AcpClient:
             if not request.response.done():
                 request.response.set_result(response or dismissal)
 
-    def _build_prompt(self, text: str, files: Sequence[Json], meta: Json | None = None) -> schema.PromptRequest:
-        blocks = [{"type": "text", "text": text}, *files]
+    def _build_prompt(self, blocks: Sequence[Json], meta: Json | None = None) -> schema.PromptRequest:
         return schema.PromptRequest.model_validate({"sessionId": self.session_id, "prompt": blocks, "_meta": meta})
 
     def _call(self, method: str, request: Any) -> Call:

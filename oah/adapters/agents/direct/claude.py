@@ -13,6 +13,7 @@ from oah.core.dialogue.direct import claude
 from oah.core.dialogue.direct.claude_permissions import Site
 from oah.core.dialogue.direct.content import build_form
 from oah.core.dialogue.input.mentions import has_mention
+from oah.core.dialogue.protocol.content import order_blocks
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.steps import SUBAGENT_FIELD
 from oah.core.dialogue.protocol.turn import RpcError
@@ -123,9 +124,10 @@ class ClaudeClient(DirectClient):
 
     def _send_input(self, text: str, files: Sequence[Json], *, is_literal: bool) -> str:
         key = str(uuid.uuid4())
-        content = [{"type": "text", "text": text}, *map(claude.convert_file, files)]
+        content = order_blocks(text, [claude.convert_file(each) for each in files], is_literal=is_literal)
+        has_path = any(has_mention(get_text(block, "text")) for block in content)
         # The switch can also delay the program's own reminders until the first tool call, so only a mention gets it.
-        switch = {"client_composed": True} if is_literal and has_mention(text) else {}
+        switch = {"client_composed": True} if is_literal and has_path else {}
         self._connection.send({"type": "user", "uuid": key, "message": {"role": "user", "content": content}, **switch})
         return key
 

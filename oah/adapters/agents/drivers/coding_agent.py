@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import cached_property
 
@@ -22,7 +22,10 @@ from oah.adapters.agents.drivers.user_home import lend_own_settings, lend_truste
 from oah.adapters.agents.logs.reader import SignalReader, parse_background_wait
 from oah.adapters.agents.logs.tool_hook import TOOL_LOG, UNENFORCED_WARNING, ToolHook
 from oah.core.dialogue.config.profile import Kind, Profile
+from oah.core.dialogue.input.mentions import has_mention
 from oah.core.dialogue.launch import plan_launch
+from oah.core.dialogue.protocol.content import build_file_block
+from oah.core.dialogue.protocol.fields import Json
 from oah.core.dialogue.trusted_config import add_permissions
 from oah.core.dialogue.turn_log import TurnLog
 from oah.core.model.providers.usage import Usage
@@ -42,6 +45,21 @@ BACKGROUND_WARNING = (
     "a background command was still running when the run ended, and was stopped; "
     "to keep a server running, start the session with --env OAH_BACKGROUND_WAIT=keep"
 )
+
+
+@dataclass(frozen=True, slots=True)
+class ComposedPrompt:
+    """The whole message that starts a turn.
+
+    Attributes:
+        request: The turn's request, whose `input` is the text to send.
+        blocks: The attachments, for a program that accepts content blocks.
+        is_literal: False if the program should expand the paths in the text.
+    """
+
+    request: TurnRequest
+    blocks: Sequence[Json]
+    is_literal: bool
 
 
 class CodingAgent(PtyAgent):
@@ -99,18 +117,39 @@ class CodingAgent(PtyAgent):
             except OSError as error:
                 raise AgentError(f"cannot pass the settings to the agent: {error}", code="spawn_failed") from error
 
-    def extend_prompt(self, request: TurnRequest, files: Sequence[AttachedFile] = ()) -> TurnRequest:
+    def compose_prompt(self, request: TurnRequest, files: Sequence[AttachedFile] = ()) -> ComposedPrompt:
         """Add changed instructions, references to the files, and the request for structured output.
 
-        Every turn's text passes through here, so this also keeps the program from expanding the paths in it.
+        Every turn's message passes through here. The program may expand a path only in the input itself, and only if
+        the request allows that.
         """
-        if self.profile.options.instructions is not None:
-            request = self._instructions.begin_turn(request, is_resumed=self.conversation.is_resuming)
-        parts = [self.profile.options.attachments.replace("{value}", str(file.path)) for file in files]
-        protect = str if request.may_expand_paths() else self.protect_text
+        options = self.profile.options
+        expands = has_mention(request.input) and request.may_expand_paths()
+        protect = self._prompt_paths.protect if expands else self.protect_text
+        parts = [request.input if expands else protect(request.input)]
+        if options.instructions is not None:
+            update = self._instructions.begin_turn(request, is_resumed=self.conversation.is_resuming)
+            parts[:0] = [protect(update)] if update else []
+        capabilities = self.block_capabilities
+        if capabilities is None:
+            parts += [options.attachments.replace("{value}", self._protect_path(file)) for file in files]
+            blocks = []
+        else:
+            blocks = [build_file_block(file.path.as_uri(), file.data, capabilities, protect) for file in files]
         if "output_schema" in request.options:
             parts.append(protect(format_instruction(request.options["output_schema"])))
-        return replace(request, input="\n\n".join([protect(request.input), *parts]))
+        is_literal = not expands or options.mentions == "checked"
+        return ComposedPrompt(replace(request, input="\n\n".join(parts)), blocks, is_literal)
+
+    @property
+    def block_capabilities(self) -> Json | None:
+        """The kinds of content block that the program accepts, or None if it takes only text."""
+        return None
+
+    def _protect_path(self, file: AttachedFile) -> str:
+        """Escape the mentions inside a file's name, which would make the program read further files."""
+        path = str(file.path)
+        return self.protect_text(path) if has_mention(path) else path
 
     def protect_text(self, text: str) -> str:
         """Escape the paths in a text that would make the program read a file without a tool call.

@@ -90,7 +90,8 @@ class HeadlessAgent(CodingAgent):
 
     def run_turn(self, request: TurnRequest, control: TurnControl) -> TurnResult:
         try:
-            request = self.extend_prompt(self.conversation.mark_repeat(request), load_attachments(self.files, request))
+            files = load_attachments(self.files, request)
+            request = self.compose_prompt(self.conversation.mark_repeat(request), files).request
         except AgentError as error:
             return self.fail_turn(error)
         text = self._sanitize_input(request.input, command=request.command)

@@ -39,21 +39,21 @@ class InstructionUpdates:
         """The instructions that the conversation will have if the current turn completes."""
         self._warnings: tuple[str, ...] = ()
 
-    def begin_turn(self, request: TurnRequest, *, is_resumed: bool) -> TurnRequest:
-        """Return the request, with the instructions before its input if the conversation lacks them."""
+    def begin_turn(self, request: TurnRequest, *, is_resumed: bool) -> str:
+        """Return the text to put before the request's input, or "" if the conversation has its instructions."""
         known = self._known or self._open(is_resumed=is_resumed)
         text = self._add_users_own(request.instructions)
         self._sent, self._warnings = None, ()
         if known.matches(text):
             self._save(known.without_updates() if request.command else known)  # It may be `/clear` or `/compact`.
-            return request
+            return ""
         if request.command:
             self._warnings = (UNDELIVERED_WARNING,) if known.digest else ()
             self._save(replace(known, digest=""))
-            return request
+            return ""
         self._sent = KnownInstructions.of(text, updated_by=request.run_id)
         self._save(replace(self._sent, digest=""))
-        return replace(request, input=f"{format_update(text)}\n\n{request.input}")
+        return format_update(text)
 
     def end_turn(self, result: TurnResult, *, has_compacted: bool) -> TurnResult:
         """Record which instructions the conversation has after a turn, and add any warnings to the result.

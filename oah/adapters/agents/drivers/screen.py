@@ -192,7 +192,7 @@ class ScreenAgent(CodingAgent):
             files = load_attachments(self.files, request)
         except AgentError as error:
             return self.fail_turn(error)
-        request = self.extend_prompt(self.conversation.mark_repeat(request), files)
+        request = self.compose_prompt(self.conversation.mark_repeat(request), files).request
         self.record_input(request.input)
         monitor = self.create_monitor(self.process, request, control)
         collector = self.create_collector(request, control, monitor)

@@ -31,7 +31,6 @@ from oah.core.dialogue.launch import merge_config
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.protocol.activity import ProgramActivity
-from oah.core.dialogue.protocol.content import build_file_block
 from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.core.dialogue.protocol.program_info import ProgramIdentity
 from oah.core.dialogue.protocol.rules import parse_protocol_rules
@@ -91,6 +90,10 @@ class ProtocolAgent(CodingAgent):
     @property
     def warm(self) -> bool:
         return self._turn is None and self.is_alive()
+
+    @property
+    def block_capabilities(self) -> Json:
+        return self._prompt_capabilities
 
     @property
     def _client(self) -> Client:
@@ -291,15 +294,15 @@ class ProtocolAgent(CodingAgent):
         except AgentError as error:
             return self.fail_turn(error)
         process = self.started_process
-        request = self.extend_prompt(self._begin_checkpoint(request))
-        blocks = [build_file_block(file.path.as_uri(), file.data, self._prompt_capabilities) for file in files]
+        prompt = self.compose_prompt(self._begin_checkpoint(request), files)
+        request = prompt.request
         self._prompted = True
         self.record_input(request.input)
         process.terminal.display(f"\n> {request.input}\n\n")
         monitor = self.create_monitor(process, request, control)
         self._turn = ProtocolTurn(
             self._client,
-            self._client.prompt(request.input, blocks, is_literal=not request.may_expand_paths()),
+            self._client.prompt(request.input, prompt.blocks, is_literal=prompt.is_literal),
             TurnState(self._rules, command=request.command),
             activity=self._activity,
             on_update=self._observe,

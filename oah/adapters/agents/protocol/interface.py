@@ -76,7 +76,11 @@ class Client(Protocol):
         """Name the conversation."""
 
     def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
-        """Start a turn. The response arrives when it ends. `is_literal` needs `takes_literal_text`."""
+        """Start a turn. The response arrives when it ends.
+
+        With `is_literal`, a program that `takes_literal_text` expands no path in the whole message. Without it, `text`
+        follows the files, because Claude Code expands only a message's last block.
+        """
 
     def steer(self, text: str) -> Call:
         """Add literal text to the running turn, without ever starting another turn."""

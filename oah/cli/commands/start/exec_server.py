@@ -142,6 +142,10 @@ class ExecServer(ABC):
     def mark_typed(self, run_id: str) -> None:  # noqa: B027 - only the user's servers have records
         """Record that a person has typed the run's command, so that its questions come back after a crash."""
 
+    def allow_paths(self, session_id: str, prompt: str) -> bool:
+        """Let the program expand the paths in a prompt that a person has typed. Return False if it never does."""
+        return False
+
     def attach(self, file: Attachment | LocalFile, session: documents.Session, service: Service) -> Attachment:
         """Return a run's attachment. The user's own worker reads a local file where it is. Raises InvalidRequest."""
         if not isinstance(file, LocalFile):
@@ -268,6 +272,10 @@ class _UsersServer(ExecServer):
 
     def mark_typed(self, run_id: str) -> None:
         self._records.mark_typed(run_id)
+
+    def allow_paths(self, session_id: str, prompt: str) -> bool:
+        self._records.add_typed_prompt(session_id, prompt)
+        return True
 
     def _create_with_keys(self, caller: CallerEnvironment, spec: Spec, defaults: Spec) -> documents.Session:
         fields = caller.session_fields(spec, defaults.get("env") or {}, shared=self.shared)

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.commands.start.exec_options import ATTACH_OPTION, PERMISSIONS_OPTION, ExecOptions
+from oah.cli.commands.start.exec_prompt import ExecPrompt
 from oah.cli.commands.start.exec_session import find_session, open_session
 from oah.cli.commands.start.lead_follower import LeadFollower
 from oah.cli.commands.start.private_server import is_in_scripted_terminal, leads_terminal
@@ -143,8 +144,8 @@ def execute(connection: Connection, /, **parsed: Any) -> None:
 
 
 def _send_prompt(connection: Connection, options: ExecOptions) -> None:
-    prompt = read_input(options.text, options.file)
-    if not prompt.strip():
+    own = read_input(options.text, options.file)
+    if not own.strip():
         raise click.UsageError("the prompt is empty")
     stdin = StandardInput(options.stdin)
     with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
@@ -158,12 +159,15 @@ def _send_prompt(connection: Connection, options: ExecOptions) -> None:
             closing.callback(lambda: _close_session(server.client, session, service))
         service = server.serve(session)
         context = stdin.read_context(lambda: server.is_model(session["agent"]))
-        prompt += f"\n\n{context}" if context.strip() else ""
         is_command = options.has_typed_command and server.is_model(session["agent"])
         spec = options.run_spec | ({"command": True} if is_command else {})
+        prompt = ExecPrompt(own=own, piped=context, is_typed=options.is_typed, is_command=bool(spec.get("command")))
+        notice = prompt.allow_paths(partial(server.allow_paths, session["id"]))
+        if notice and server.is_model(session["agent"]):
+            print_warning(notice)
         if "attachments" in spec:
             spec["attachments"] = [server.attach(each, session, service) for each in spec["attachments"]]
-        run = _submit(server, session["id"], prompt, spec, options)
+        run = _submit(server, session["id"], prompt.text, spec, options)
         if options.detach:
             _detach(server, session, run, as_json=options.as_json)
             closing.pop_all()

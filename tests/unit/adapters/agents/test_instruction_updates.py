@@ -25,9 +25,9 @@ class Conversation:
 
     def prompt(self, text, *, status=TurnStatus.COMPLETED, command=False, has_compacted=False):
         request = TurnRequest(run_id=f"run_{len(self.told)}", attempt=1, input="go", instructions=text, command=command)
-        sent = self.updates.begin_turn(request, is_resumed=self.is_resumed).input
-        self.told.append(None if sent == "go" else text)
-        assert sent in ("go", f"{format_update(text)}\n\ngo")
+        sent = self.updates.begin_turn(request, is_resumed=self.is_resumed)
+        self.told.append(text if sent else None)
+        assert sent in ("", format_update(text))
         self.warnings += self.updates.end_turn(TurnResult(status=status), has_compacted=has_compacted).warnings
 
     def play(self, steps):
@@ -105,6 +105,6 @@ def test_update_is_repeated_if_the_database_cannot_say_whether_it_was_rolled_bac
 def test_update_keeps_the_users_own_instructions(tmp_path):
     updates = InstructionUpdates(build_spec(tmp_path, user=UserEnvironment(instructions="mine")))
     request = TurnRequest(run_id="run_1", attempt=1, input="go", instructions="")
-    assert updates.begin_turn(request, is_resumed=False).input == "go"
+    assert updates.begin_turn(request, is_resumed=False) == ""
     changed = updates.begin_turn(replace(request, instructions="new"), is_resumed=False)
-    assert changed.input.startswith(format_update("mine\n\nnew"))
+    assert changed == format_update("mine\n\nnew")
