@@ -205,7 +205,7 @@ def test_unknown_part_runs_nothing(make):
     [
         ("", True),
         ("tests/unit -x", True),
-        ("tests/unit/cli/test_doctor.py tests/unit/cli/test_settings.py", True),
+        ("tests/unit/cli/test_doctor.py tests/unit/cli/test_configuration.py", True),
         ("tests/unit/cli/test_doctor.py tests/contract", True),
         ("--ignore tests/unit/cli/test_doctor.py", True),
         ("tests/unit/test_*.py", True),

@@ -112,3 +112,19 @@ def test_every_test_checks_something() -> None:
             if each.name.startswith("test_") and each.name not in checking
         ]
     assert not hollow, "\n".join(hollow)
+
+
+def _has_mirrored_path(path: Path) -> bool:
+    """Return whether a unit test's file is named for the module or package at the same place in the source tree."""
+    relative = path.relative_to(ROOT / "tests" / "unit")
+    source = ROOT if relative.parts[0] in ("benchmarks", "tests") else ROOT / "oah"
+    subject = source / relative.parent / relative.stem.removeprefix("test_")
+    return subject.with_suffix(".py").is_file() or (subject / "__init__.py").is_file()
+
+
+def test_unit_tests_are_at_their_modules_mirrored_path() -> None:
+    """`oah/a/b.py` has `tests/unit/a/test_b.py`. A topic of its own can have `test_b_TOPIC.py` beside that file."""
+    files = [path for path in python(ROOT / "tests" / "unit") if path.name.startswith("test_")]
+    mirrored = [path for path in files if _has_mirrored_path(path)]
+    topics = tuple(f"{path.with_suffix('')}_" for path in mirrored)
+    assert [name(path) for path in files if path not in mirrored and not str(path).startswith(topics)] == []

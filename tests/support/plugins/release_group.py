@@ -156,13 +156,13 @@ MOVED = (
     "process/fleet/test_waiting.py::test_free_text_*",
     "process/fleet/test_waiting.py::test_requeue_all_*",
     "process/fleet/test_waiting.py::test_sigterm_*",
-    "process/fleet/test_baseline.py::test_redis_returns_*",
+    "process/fleet/test_storage_growth.py::test_redis_returns_*",
     "process/fleet/test_cancel.py::test_children_are_cancelled_*",
     "process/fleet/test_gateway_losses.py::test_graceful_shutdown_*",
     "process/fleet/test_jobs_requeue.py::test_a_flush_*",
     "process/fleet/test_jobs_requeue.py::test_inline_*",
-    "process/fleet/test_killers.py::*[host]",
-    "process/fleet/test_losses.py::test_all_workers_resume_*",
+    "process/fleet/test_poison_runs.py::*[host]",
+    "process/fleet/test_lost_workers.py::test_all_workers_resume_*",
     "process/fleet/test_readiness.py::test_warm_shell_*",
     "process/fleet/test_readiness.py::test_run_that_meets_*",
     "process/fleet/test_results.py::test_interrupting_*[1]",
@@ -177,14 +177,14 @@ MOVED = (
     # Load tests and traffic counts. Cancels and questions keep their short journeys, and the rolling upgrade stays.
     "process/fleet/test_cancel.py::test_a_cancelled_run_*",
     "process/fleet/test_waiting.py::test_waiting_runs_use_*",
-    "process/fleet/test_idle.py::*",
+    "process/fleet/test_idle_traffic.py::*",
     "process/fleet/test_rollout.py::*",
     # Redis and PostgreSQL keep their failovers. tests/integration refuses a second deployment on the same prefix.
     "system/test_redis_operation.py::test_second_deployment_*",
     "system/test_postgres_operation.py::test_first_calls_*",
     # One seed on separate hosts stays, as do the failovers of each store and a flush and random kills under load.
     "chaos/test_breakers.py::*",
-    "chaos/test_seeds.py::*",
+    "chaos/test_random_faults.py::*",
     "chaos/test_workers_load.py::test_without_faults_*",
     "chaos/test_stores_lost.py::test_an_old_snapshot_*",
     "chaos/test_stores_stopped.py::test_long_redis_outage_*[False]",
@@ -193,7 +193,8 @@ MOVED = (
     # tests/integration/changes has the same schedule with local git.
     "system/test_changes.py::test_schedule_*",
     # test_watched_repository.py keeps a real agent's pull request, check and review. tests/integration has the rules
-    # of automatic reviews (test_review_runs.py), holds (test_trust.py) and lost workers (test_publishing.py).
+    # of automatic reviews (test_review_runs.py), holds (test_trusted_branch.py) and lost workers
+    # (test_publishing.py).
     "system/agents/test_automatic_reviews.py::*",
     "system/agents/test_pull_requests.py::*",
     "system/agents/test_watched_repository.py::test_outsiders_*",
@@ -256,7 +257,7 @@ SLOW_VARIANTS = (
     "model/test_pull_request_life.py::test_rules_hold_after_each_step[1]",
     "model/test_shared_bases.py::test_every_live_snapshot_*[1-*",
     "model/test_shared_bases.py::test_every_live_snapshot_*[2-*",
-    *(f"model/test_scale_chances.py::test_random_faults_*[{seed}]" for seed in range(2, 6)),
+    *(f"model/test_scaling_faults.py::test_random_faults_*[{seed}]" for seed in range(2, 6)),
     *(f"model/test_snapshot_machine.py::test_runs_start_*[{seed}]" for seed in (2, 3)),
     *(f"model/test_watch_life.py::test_no_run_*[3-{seed}-sqlite]" for seed in (1, 2)),
     # The same machine stays on Valkey, and fakeredis keeps the broker's contract.
@@ -265,13 +266,13 @@ SLOW_VARIANTS = (
     "integration/api/test_isolation.py::test_missing_or_invalid_key_*[sqlite-wrong]",
     "integration/attempts/test_damaged_bases.py::test_repeated_setup_*[chosen0]",
     "integration/attempts/test_damaged_bases.py::test_setup_runs_again_*[chosen1]",
-    "integration/attempts/test_spares.py::test_work_survives_*[removed]",
+    "integration/attempts/test_spare_directories.py::test_work_survives_*[removed]",
     "integration/changes/test_change_actions.py::test_worker_adds_nothing_*[False-closed]",
     "integration/changes/test_change_actions.py::test_worker_adds_nothing_*[True-merged]",
     "integration/repositories/test_publishing.py::test_agents_rebase_keeps_*[git rm*",
     "integration/repositories/test_publishing.py::test_next_turn_starts_*[rebase]",
     "integration/repositories/test_publishing.py::test_restart_keeps_the_edits_*[merge]",
-    "process/up/test_system.py::test_workers_run_without_*[missing-in-python]",
+    "process/up/test_up.py::test_workers_run_without_*[missing-in-python]",
 )
 """Further repeats that leave `make test-slow`."""
 
