@@ -208,7 +208,7 @@ def test_unknown_part_runs_nothing(make):
         ("tests/unit/cli/test_doctor.py tests/unit/cli/test_configuration.py", True),
         ("tests/unit/cli/test_doctor.py tests/contract", True),
         ("--ignore tests/unit/cli/test_doctor.py", True),
-        ("tests/unit/test_*.py", True),
+        ("tests/unit/cli/test_*.py", True),
         ("-x tests/unit/cli/test_doctor.py", False),
         ("./tests/unit/cli/test_doctor.py -k tests", False),
         ("tests/unit/cli/test_doctor.py::test_one", False),
