@@ -23,7 +23,6 @@ GENERAL_FAULTS = {
     "outage": ("provider_unavailable",),
     "subscription limit": ("provider_quota",),
     "rate limit": ("provider_rate_limit",),
-    "rejected model": ("provider_error",),
     "alternating": ("provider_unavailable", "provider_authentication"),
 }
 HOST_FAULTS = {"broken DNS": ("provider_unavailable",), "crashing program": ("agent_not_ready",)}

@@ -470,7 +470,6 @@ def test_updated_keyed_session_and_its_queued_runs_continue_after_a_rollback(rel
 PROVIDER_FAULTS = {
     "provider_authentication": "API error: 401",
     "provider_rate_limit": "API error: 429",
-    "provider_error": "API error: 404 model not found",
 }
 
 

@@ -208,7 +208,7 @@ _RUNS = (
     counter(
         "oah_runs_returned_total",
         "Failed attempts whose run a circuit breaker returned to the queue, by error code",
-        cause=of(*list_codes(lambda fault: fault.circuit or fault.owner is Owner.WORKER)),
+        cause=of(*list_codes(lambda fault: fault.circuit or fault.needs or fault.owner is Owner.WORKER), "provider_error"),
     ),
     histogram(
         "oah_run_wait_seconds", "Time from a run becoming eligible to its start", _WAIT_BUCKETS, class_=_READY_CLASS

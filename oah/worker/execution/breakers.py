@@ -14,7 +14,7 @@ from oah.core.model.runs.turn import Continue, Prompt, Turn
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.home import HomeMode
 from oah.core.policy.dispatch.breaker import Withdrawal, may_move
-from oah.core.policy.dispatch.circuits import find_failed_system, find_provider_circuit, find_repository_circuit
+from oah.core.policy.dispatch.circuits import find_provider_circuit, find_repository_circuit
 from oah.errors import OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.types import StartedRun
@@ -97,7 +97,9 @@ class Breakers:
                 return reach is Reach.NO_INPUT and self._move(started, withdrawal)
         if reach is Reach.UNKNOWN or self.context.use is not None:  # A single-use worker has no streak.
             return None
-        kind = _find_system(error, reach)
+        kind = get_fault(error.code).circuit
+        if kind is None and get_fault(error.code).owner is not Owner.WORKER:
+            return None
         circuit = None if kind is None else self._find_circuit(started.session, kind)
         return self.avoider.add_failure(
             started,
@@ -120,7 +122,9 @@ class Breakers:
         if reach is Reach.MODEL or outcome.status is RunStatus.COMPLETED or _is_tasks_failure(outcome):
             self.avoider.add_success(started)
         circuits = []
-        if reach is Reach.MODEL and not (outcome.error and _find_system(outcome.error, reach) is CircuitKind.PROVIDER):
+        if reach is Reach.MODEL and not (
+            outcome.error and get_fault(outcome.error.code).circuit is CircuitKind.PROVIDER
+        ):
             circuits.append(self._find_circuit(started.session, CircuitKind.PROVIDER))
         if outcome.status is RunStatus.COMPLETED:
             circuits.append(self._find_circuit(started.session, CircuitKind.REPOSITORY))
@@ -128,7 +132,7 @@ class Breakers:
             self.context.store.breakers.record_success(list(filter(None, circuits)), started.run.started_at)
 
     def _record_failure(self, started: StartedRun, error: RunError, reach: Reach) -> bool:
-        kind = _find_system(error, reach)
+        kind = get_fault(error.code).circuit
         circuit = None if kind is None else self._find_circuit(started.session, kind)
         if circuit is None or started.run.started_at is None:
             return False
@@ -167,16 +171,10 @@ def _may_be_hosts_fault(error: RunError, reach: Reach) -> bool:
     if reach is Reach.MODEL:
         return False
     is_start_failure = reach is Reach.NO_INPUT and fault.owner is Owner.WORKER
-    return is_start_failure or fault.needs is not None or _find_system(error, reach) is not None
+    return is_start_failure or fault.needs is not None or fault.circuit is not None
 
 
 def _is_tasks_failure(outcome: Outcome) -> bool:
     """Return whether the task has run and failed by itself, which shows that the worker can start it."""
     is_failed = outcome.status is RunStatus.FAILED
     return is_failed and outcome.error is not None and get_fault(outcome.error.code).owner is Owner.TASK
-
-
-def _find_system(error: RunError, reach: Reach) -> CircuitKind | None:
-    has_input = reach is not Reach.NO_INPUT
-    has_response = reach in (Reach.MODEL, Reach.UNKNOWN)
-    return find_failed_system(error.code, error.message, has_input=has_input, has_response=has_response)

@@ -40,7 +40,7 @@ NOT_ATTEMPTED_CODES = frozenset({"composer_not_empty", "agent_blocked"})
 WORKER_FAILURE_CODES = frozenset({"host_lost", *NOT_STARTED})
 """Error codes for worker failures, after which the run is recovered or released."""
 DELIVERY_FAILURE_CODES = frozenset({"delivery_failed", "delivery_unconfirmed", "agent_lost"})
-NO_MODEL_CODES = frozenset(list_codes(lambda fault: fault.circuit is CircuitKind.PROVIDER and not fault.is_catch_all))
+NO_MODEL_CODES = frozenset(list_codes(lambda fault: fault.circuit is CircuitKind.PROVIDER))
 """Error codes for provider failures that have nothing to do with the input."""
 MAX_WRITE_ATTEMPTS = 20
 """Attempts to record a delivery result while SQL is unavailable, half a second apart."""

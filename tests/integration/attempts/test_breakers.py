@@ -175,7 +175,11 @@ def test_first_tool_call_of_a_long_trial_closes_the_breaker(site):
 
 
 @pytest.mark.parametrize(
-    ("message", "kind"), [("Permission denied (publickey).", "repository_credential"), ("Oops", "repository_outage")]
+    ("message", "kind"),
+    [
+        ("Permission denied (publickey).", "repository_credential"),
+        ("ssh: connect to host git.example port 22: Connection refused", "repository_outage"),
+    ],
 )
 @pytest.mark.parametrize("backlog", [5, pytest.param(100, marks=pytest.mark.release)])
 def test_refused_clones_wait_for_a_successful_trial(site, message, kind, backlog):
@@ -199,10 +203,11 @@ def test_refused_clones_wait_for_a_successful_trial(site, message, kind, backlog
     ("settings", "actions"),
     [
         ({}, [failure("exit_nonzero")] * 5),
+        ({}, [failure("provider_error")] * 5),
         ({}, [REJECTED, REJECTED, [], REJECTED]),
         ({"breaker_seconds": 0}, [REJECTED] * 5),
     ],
-    ids=["own failures", "a success between", "turned off"],
+    ids=["own failures", "refused requests", "a success between", "turned off"],
 )
 def test_no_breaker_opens(site, settings, actions):
     site.agent.will(*actions)
@@ -210,6 +215,16 @@ def test_no_breaker_opens(site, settings, actions):
     site.start_worker(settings=ONE_SLOT | settings)
     assert await_held(site, runs) == []
     assert not site.store.problems.read_facts(None).breakers
+
+
+def test_pool_of_refused_requests_is_a_problem_with_a_requeue_command(site):
+    site.agent.default = failure("provider_error")
+    runs = queue(site, 6)
+    site.start_worker(settings=ONE_SLOT)
+    assert await_held(site, runs) == []
+    [problem] = find_problems(site.client)
+    assert (problem["kind"], problem["cause"]) == ("failing_pool", "provider_error")
+    assert json.loads(invoke(site, f"{problem['commands'][0]} --dry-run --json").stdout)["total"] == 6
 
 
 class Installation(Script):

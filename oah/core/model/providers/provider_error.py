@@ -91,10 +91,5 @@ def classify_provider_error(message: str, *, status: int | None = None, kind: st
     return _STATUS_ERRORS.get(status or 0) or next(by_phrase, ProviderError.OTHER)
 
 
-def is_about_content(message: str) -> bool:
-    """Return whether a provider has refused or stopped one conversation, which says nothing about other requests."""
-    return _STOPPED.search(_normalize(message)) is not None
-
-
 def _normalize(text: str) -> str:
     return re.sub(r"[_-]", " ", text[:_SEARCHED_CHARACTERS].lower())

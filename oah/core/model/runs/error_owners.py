@@ -39,10 +39,10 @@ class Fault:
     """The meaning of an error code for OAH's decisions.
 
     Attributes:
-        circuit: The outside system whose circuit breaker counts the error.
+        circuit: The outside system that the error names, and whose circuit breaker counts it. A code that a single
+            request can cause has none.
         is_credential: Whether that system has refused the account, so that another secret can cure the error.
         is_transient: Whether the error usually passes without anybody's action.
-        is_catch_all: Whether the code also covers errors of the task. It counts only before the task has begun.
         needs: The program whose broken installation causes the error.
         suspects_host: Whether a fault that the worker's preflight checks find, such as a full disk, causes the error.
     """
@@ -51,7 +51,6 @@ class Fault:
     circuit: CircuitKind | None = None
     is_credential: bool = False
     is_transient: bool = False
-    is_catch_all: bool = False
     needs: Need | None = None
     suspects_host: bool = False
 
@@ -91,16 +90,15 @@ _CODES = {
         provider_unavailable provider_rate_limit
     """,
     Fault(Owner.DEPENDENCY, circuit=CircuitKind.REPOSITORY): "repository_untrusted",
-    Fault(Owner.DEPENDENCY, circuit=CircuitKind.PROVIDER, is_catch_all=True): "provider_error",
-    Fault(Owner.DEPENDENCY, circuit=CircuitKind.REPOSITORY, is_catch_all=True, needs=Need.GIT): "repository_failed",
+    Fault(Owner.DEPENDENCY, needs=Need.GIT): "repository_failed",
     Fault(Owner.DEPENDENCY): """
         api_unreachable backpressure blob_incomplete blobs_unavailable bus_forbidden bus_refused bus_unavailable
         election_absent election_refused epoch_mismatch in_doubt invalid_key kubernetes_absent kubernetes_busy
         kubernetes_conflict kubernetes_refused kubernetes_timeout kubernetes_unavailable kubernetes_unreachable
-        kubernetes_unreadable model_timeout not_migrated output_unavailable publish_paced publish_rejected
-        pull_request_failed rebuilding redis_in_use redis_incompatible redis_refused redis_timeout redis_unreachable
-        redis_unsupported redis_unwell rollout_in_progress schema_too_new secret_damaged server_error sign_in_failed
-        size_changed unavailable unreadable unreadable_row workload_absent workload_ambiguous
+        kubernetes_unreadable model_timeout not_migrated output_unavailable provider_error publish_paced
+        publish_rejected pull_request_failed rebuilding redis_in_use redis_incompatible redis_refused redis_timeout
+        redis_unreachable redis_unsupported redis_unwell rollout_in_progress schema_too_new secret_damaged server_error
+        sign_in_failed size_changed unavailable unreadable unreadable_row workload_absent workload_ambiguous
     """,
     Fault(Owner.CALLER): """
         address_refused agent_takes_no_messages already_answered already_redriven already_up ambiguous_id

@@ -18,7 +18,7 @@ from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.runs.error_owners import get_fault
 from oah.core.model.runs.run import Run
-from oah.core.policy.dispatch.circuits import find_sole_session, is_in_scope
+from oah.core.policy.dispatch.circuits import is_in_scope
 
 FAILURES_TO_OPEN = 3
 """A breaker opens once this many attempts have failed, with no success in between."""
@@ -74,9 +74,7 @@ def _choose_state(
     state = breaker.state
     if isinstance(state, Counting):
         sessions = (*state.sessions, failure.session_id)[-FAILURES_TO_OPEN:]
-        # A conversation that the provider refuses fails with the same code as an unknown model.
-        may_be_task = get_fault(failure.code).is_catch_all and find_sole_session(breaker) == failure.session_id
-        return Counting(sessions) if len(sessions) < FAILURES_TO_OPEN or may_be_task else Waiting(now, OPENING_INTERVAL)
+        return Counting(sessions) if len(sessions) < FAILURES_TO_OPEN else Waiting(now, OPENING_INTERVAL)
     if failure.session_id not in breaker.trials:
         return state
     interval = extend_interval(state.interval, failure.max_delay, is_free=returns_run)
@@ -203,6 +201,8 @@ class Observation:
 def advance(breaker: Breaker, seen: Observation, now: datetime) -> Breaker | None:
     """Return a breaker's next state, which may start another trial. Return None if the breaker closes."""
     state = breaker.state
+    if get_fault(breaker.code).circuit is None:  # Release 0.9.0 also opened breakers for the catch-all codes.
+        return None
     if seen.secret_changed_at is not None and seen.secret_changed_at > breaker.tried_at:
         return _try_secret(breaker, seen, seen.secret_changed_at, now)
     if isinstance(state, Trying):

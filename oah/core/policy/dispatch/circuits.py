@@ -1,4 +1,4 @@
-"""Find the circuits that a session depends on, and the errors that count against them.
+"""Find the circuits that a session depends on.
 
 A *circuit* is a model provider or a git server, used with one credential. A session's *traits* are its ID and, for a
 provider, digests of its environment variables. See `oah.core.model.dispatch.breaker`.
@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterable, Sequence
 
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind
-from oah.core.model.providers.provider_error import ProviderError, is_about_content
+from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.runs.error_owners import get_fault
 from oah.core.model.sessions.session import Session
@@ -28,20 +28,6 @@ Other traits have the form `NAME=DIGEST`, and no variable has an empty name.
 # If a profile does not declare its provider's variables, the session's secrets and these names stand for them.
 _ACCESS_NAME = re.compile(r"(KEY|TOKEN|BASE_URL|API_BASE|ENDPOINT)$")
 _KEY_NAME = re.compile(r"(API_KEY|AUTH_TOKEN)$")
-
-
-def find_failed_system(code: str, message: str, *, has_input: bool, has_response: bool) -> CircuitKind | None:
-    """Return the kind of outside system to blame for a failed attempt, or None if the failure counts against none.
-
-    An error with a catch-all code counts only if the task cannot have caused it. A git error must occur before the
-    agent has received its input. A provider error must occur before the model's first response, and must not be about
-    the prompt's content. A rejected model name is an example.
-    """
-    fault = get_fault(code)
-    if not fault.is_catch_all:
-        return fault.circuit
-    has_begun = has_input if fault.circuit is CircuitKind.REPOSITORY else has_response or is_about_content(message)
-    return None if has_begun else fault.circuit
 
 
 def find_provider_circuit(session: Session, rules: ProviderRules) -> Circuit:

@@ -14,7 +14,6 @@ from oah.core.model.runs import error_owners
 from oah.core.model.runs.error_owners import FAULTS, Owner, get_fault
 from oah.core.model.runs.run import RunError, RunStatus
 from oah.core.policy.delegation.texts import describe_result
-from oah.core.policy.dispatch.circuits import find_failed_system
 from oah.core.policy.runs.retry import UNATTENDED_RETRIES
 from oah.errors import AgentError
 from tests.support.samples.run_values import run_value
@@ -53,7 +52,7 @@ def test_unattended_runs_retry_the_released_codes():
         (429, {"api_error": "usage_limit_reached"}, "Another wording", "provider_quota", True),
         (429, {}, "You've hit your 5-hour limit · resets 8:53am (UTC)", "provider_quota", True),
         (429, {}, "API Error: Request rejected (429) · Too many requests", "provider_rate_limit", True),
-        (404, {}, "There's an issue with the selected model (x). It may not exist", "provider_error", True),
+        (404, {}, "There's an issue with the selected model (x). It may not exist", "provider_error", False),
         (403, {"api_error": "request_forbidden"}, "API Error: 403 blocked by content policy", "provider_error", False),
         (400, {}, "Prompt is too long", "provider_context_too_long", False),
     ],
@@ -62,7 +61,7 @@ def test_results_of_claude_code_count_unless_the_task_caused_them(status, fields
     """Claude Code 2.1.358 reports these fields for the provider's errors."""
     error = convert_result({"is_error": True, "api_error_status": status, "result": text, **fields})
     assert classify_provider_error(text, status=error.code, kind=(error.data or {}).get("errorKind", "")) == code
-    assert bool(find_failed_system(code, text, has_input=True, has_response=False)) is is_counted
+    assert bool(FAULTS[code].circuit) is is_counted
 
 
 @pytest.mark.parametrize(
@@ -100,11 +99,9 @@ def test_refusal_of_an_ssh_server_is_about_the_credential(tmp_path, output, code
     assert caught.value.code == code
 
 
-def test_catch_all_code_counts_only_before_the_task_has_begun():
-    for code, fault in FAULTS.items():
-        assert find_failed_system(code, "", has_input=False, has_response=False) is fault.circuit
-        late = find_failed_system(code, "", has_input=True, has_response=True)
-        assert late is (None if fault.is_catch_all else fault.circuit)
+@pytest.mark.parametrize("code", ["provider_error", "repository_failed"])
+def test_catch_all_code_counts_against_no_circuit(code):
+    assert FAULTS[code].circuit is None
 
 
 @pytest.mark.parametrize(

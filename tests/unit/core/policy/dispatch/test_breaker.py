@@ -10,12 +10,12 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerState, WorkerUse
 from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.runs.error_owners import get_fault
 from oah.core.policy.dispatch import breaker as policy
 from oah.core.policy.dispatch.breaker import Admission, Candidate, Observation, PendingRun, TrialProgress, Withdrawal
 from oah.core.policy.dispatch.circuits import (
     covers_session,
     describe_fault,
-    find_failed_system,
     find_provider_circuit,
     find_repository_circuit,
 )
@@ -40,8 +40,6 @@ TRYING = policy.begin_trial(OPEN, "trial", at(30))
         ("ab", {}, False),
         ("abc", {}, True),
         ("aaa", {}, True),
-        ("aaa", {"code": "provider_error"}, False),
-        ("aab", {"code": "provider_error"}, True),
         ("abc", {"code": "provider_unavailable"}, True),
         ("abc", {"second": 899}, True),
         ("abc", {"second": 900}, False),
@@ -186,6 +184,7 @@ BACKLOG = {"held_runs": 9, "next_session": "next"}
         (OPEN, {}, 899, Waiting),
         (OPEN, {}, 900, None),
         (fail("a"), {}, 1, Counting),
+        (replace(OPEN, code="provider_error"), BACKLOG, 1, None),
         (TRYING, {"trials": {TrialProgress.PENDING}}, 330, Trying),
         (TRYING, {"trials": {TrialProgress.ENDED}}, 31, Waiting),
         (TRYING, {"trials": {TrialProgress.WORKING}}, 31, None),
@@ -234,7 +233,7 @@ def test_healthy_day_with_a_third_of_the_tasks_failing_opens_no_breaker():
     codes = random.Random(1).choices([None, "provider_unavailable", *own], [665, 2, *[55.5] * 6], k=8640)
     breaker = None
     for number, code in enumerate(codes):
-        if code and find_failed_system(code, "", has_input=True, has_response=True):
+        if code and get_fault(code).circuit:
             breaker = fail(f"s{number}", breaker=breaker, second=10 * number, code=code)
         elif code is None and breaker and policy.is_disproved(breaker, breaker.circuit, at(10 * number - 120)):
             breaker = None
@@ -343,7 +342,6 @@ def test_repository_breaker_covers_only_its_repository():
         ({"session": {"env": {}}}, "rejects the sessions' credential"),
         ({"code": ProviderError.QUOTA}, "has no quota left for the secret model-key"),
         ({"code": ProviderError.RATE_LIMIT}, "limits the rate of the secret model-key"),
-        ({"code": ProviderError.OTHER}, "fails the requests with provider_error"),
         ({"code": ProviderError.UNAVAILABLE}, "is unavailable"),
     ],
 )
