@@ -60,6 +60,7 @@ class JobCalls(ClientBase):
         filter: Json | None = None,  # noqa: A002 - the name of the field in the interface
         grace: timedelta | float | None = None,
         force: bool = False,
+        only_if: Json | None = None,
     ) -> list[documents.Cancellation]:
         """Cancel runs and their children in one transaction, so that none starts in between.
 
@@ -68,11 +69,12 @@ class JobCalls(ClientBase):
             filter: The filters of `runs`, to use instead of `run_ids`. They may select up to 10,000 unfinished runs.
             grace: Time until the agents are killed. Defaults to the workers' signal escalation.
             force: Kill the agents immediately.
+            only_if: The filters of `runs` that each of `run_ids` must still match, such as `{"status": "queued"}`.
 
         Returns:
-            The result of `cancel` for each run that was found.
+            The result of `cancel` for each run that was found, or `skipped` if it no longer matches the filters.
         """
-        body = _select_runs(run_ids, filter) | omit_none(grace_seconds=to_seconds(grace), force=force or None)
+        body = _select_runs(run_ids, filter, only_if) | omit_none(grace_seconds=to_seconds(grace), force=force or None)
         return list(self._request("POST", "/v1/runs/cancel", body=body)["items"])
 
     def requeue_many(
@@ -198,9 +200,14 @@ class JobCalls(ClientBase):
         return self._list("/v1/audit", {**filters, "since": format_timestamp(since)}, limit=limit)
 
 
-def _select_runs(run_ids: Iterable[Ref] | None, filters: Json | None) -> Json:
-    """Encode a selection. The filters take the form that they have in a query, so that an age stays an age."""
+def _select_runs(run_ids: Iterable[Ref] | None, filters: Json | None, only_if: Json | None = None) -> Json:
+    ids = None if run_ids is None else list(map(id_of, run_ids))
+    return omit_none(run_ids=ids, filter=_encode_filters(filters), only_if=_encode_filters(only_if))
+
+
+def _encode_filters(filters: Json | None) -> Json | None:
+    """Give the filters the form that they have in a query, so that an age stays an age."""
     encoded = None if filters is None else encode_query(filters)
     if encoded is not None and isinstance(encoded.get("label"), str):
         encoded["label"] = [encoded["label"]]  # Release 0.8.0 accepts only a list.
-    return omit_none(run_ids=None if run_ids is None else list(map(id_of, run_ids)), filter=encoded)
+    return encoded

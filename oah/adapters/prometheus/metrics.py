@@ -173,7 +173,9 @@ _RUNS = (
         "Sign-ins with OpenID Connect, by result",
         result=of("accepted", "no_access", "refused", "unavailable"),
     ),
-    counter("oah_cancels_total", "Cancel requests, by result", result=of("removed", "signalled", "too_late")),
+    counter(
+        "oah_cancels_total", "Cancel requests, by result", result=of("removed", "signalled", "too_late", "skipped")
+    ),
     counter(
         "oah_steers_total",
         "Steering inputs sent to running agents, by delivery result",
@@ -208,7 +210,9 @@ _RUNS = (
     counter(
         "oah_runs_returned_total",
         "Failed attempts whose run a circuit breaker returned to the queue, by error code",
-        cause=of(*list_codes(lambda fault: fault.circuit or fault.needs or fault.owner is Owner.WORKER), "provider_error"),
+        cause=of(
+            *list_codes(lambda fault: fault.circuit or fault.needs or fault.owner is Owner.WORKER), "provider_error"
+        ),
     ),
     histogram(
         "oah_run_wait_seconds", "Time from a run becoming eligible to its start", _WAIT_BUCKETS, class_=_READY_CLASS

@@ -9,12 +9,13 @@ from typing import Annotated, Any
 from pydantic import AwareDatetime, Field
 from starlette.responses import Response
 
-from oah.api.auth import Principal
+from oah.api.auth import Principal, require_scope
 from oah.api.middleware.warnings import warn_if_unknown
 from oah.api.state import ApiState
+from oah.core.model.access.workspace import Scope
 from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
 from oah.core.specs.base import Body
-from oah.errors import Unavailable
+from oah.errors import InvalidRequest, Unavailable
 from oah.ports.store.sessions.short_ids import IdKind
 from oah.ports.store.types import RunSelection
 from oah.services.access import workspaces
@@ -53,6 +54,19 @@ class RequeueFilterBody(Body):
         given = self.model_dump(exclude_none=True)
         reject_empty_filters(given)
         return select_runs(state, caller, given)
+
+
+def select_condition(
+    state: ApiState, caller: Principal, by_filter: RequeueFilterBody | None, only_if: RequeueFilterBody | None
+) -> RunSelection | None:
+    """Return the selection that a bulk action checks again for each run, or None if the request has only IDs."""
+    if by_filter is not None and only_if is not None:
+        raise InvalidRequest("'only_if' needs 'run_ids'", hint="add its conditions to 'filter'")
+    given = by_filter or only_if
+    if given is None:
+        return None
+    require_scope(caller, Scope.READ)
+    return given.select(state, caller)
 
 
 def select_runs(state: ApiState, caller: Principal, given: Mapping[str, Any]) -> RunSelection:

@@ -196,7 +196,10 @@ class Cancellation(TypedDict):
 
     id: Annotated[str, "ID of the run."]
     status: Annotated[RunStatus, "Status after the request."]
-    result: Annotated[Literal["removed", "signalled", "too_late"], "Effect on a queued, active or finished run."]
+    result: Annotated[
+        Literal["removed", "signalled", "too_late", "skipped"],
+        "Effect on a queued, active or finished run, or `skipped` if the run no longer matches the request's filter.",
+    ]
 
 
 class Continuation(TypedDict):

@@ -418,6 +418,8 @@ class CancelResult(StrEnum):
     """The run is active, and its worker will stop it."""
     TOO_LATE = "too_late"
     """The run had already ended."""
+    SKIPPED = "skipped"
+    """The run no longer matches the filter that selected it, and is unchanged."""
 
 
 @dataclass(frozen=True, slots=True)

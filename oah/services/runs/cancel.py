@@ -80,9 +80,13 @@ def cancel_many(
     *,
     by: str,
     kill_after: timedelta | None = None,
+    only_if: RunSelection | None = None,
 ) -> dict[RunId, CancelReply]:
-    """Cancel runs as `cancel` does, and return the replies for those that exist."""
-    replies = store.cancellations.cancel_runs(run_ids, workspace_id, by=by)
+    """Cancel runs as `cancel` does, and return the replies for those that exist.
+
+    A run that does not match `only_if` at the time of the cancel is left alone.
+    """
+    replies = store.cancellations.cancel_runs(run_ids, workspace_id, by=by, only_if=only_if)
     announce(store, broker, epoch, replies)
     requested = set(run_ids)
     found = {reply.run.id: reply for reply in replies if reply.run.id in requested}

@@ -17,6 +17,7 @@ from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.children import LIVE, find_children_to_cancel
+from oah.adapters.sql.runs.list_filters import match_selection
 from oah.adapters.sql.runs.runs import cancel_locked_runs, load_runs
 from oah.adapters.sql.runs.session_audit import audit_session, was_open
 from oah.adapters.sql.schema.delegation import delegations
@@ -25,6 +26,7 @@ from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import RunKind, StopReason
 from oah.errors import NotFound
 from oah.ports.store.protocol import CancelReply, CancelResult
+from oah.ports.store.types import RunSelection
 
 
 class _SessionsNotLocked(Exception):
@@ -37,14 +39,25 @@ class _SessionsNotLocked(Exception):
 class CancellationRepository(Repository):
     """Cancels runs together with their descendant runs. Implements `CancellationStore`."""
 
-    def cancel_runs(self, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, by: str) -> list[CancelReply]:
+    def cancel_runs(
+        self,
+        run_ids: Sequence[RunId],
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        only_if: RunSelection | None = None,
+    ) -> list[CancelReply]:
         require_storable(by=by)
         with self._database.read() as connection:
             selected = in_values(connection, runs.c.id, run_ids)
             if workspace_id is not None:  # The concatenation keeps SQLite on the primary key.
                 selected &= runs.c.workspace_id.concat("") == workspace_id
             session_ids = _find_tree_sessions(connection, selected)
-        return self._with_locks(session_ids, lambda transaction: _cancel_trees(transaction, selected, by=by))
+        if only_if is None:
+            return self._with_locks(session_ids, lambda transaction: _cancel_trees(transaction, selected, by=by))
+        return self._with_locks(
+            session_ids, lambda transaction: _cancel_matching(transaction, selected, only_if, by=by)
+        )
 
     def cancel_session(self, session_id: SessionId, *, by: str, children_of: RunId | None = None) -> list[CancelReply]:
         require_storable(by=by)
@@ -92,6 +105,19 @@ def _find_tree_sessions(connection: Connection, selected: ColumnElement[bool]) -
         is_child = in_values(connection, runs.c.parent_run_id, [row.id for row in level])
         selected = is_child & runs.c.parent_run_id.is_not(None) & runs.c.status.in_(LIVE)
     return session_ids
+
+
+def _cancel_matching(
+    transaction: Transaction, roots: ColumnElement[bool], only_if: RunSelection, *, by: str
+) -> list[CancelReply]:
+    """Cancel the trees of the roots that match `only_if`, and report the other roots unless such a tree has them."""
+    connection = transaction.connection
+    matching = list(connection.scalars(select(runs.c.id).where(roots, *match_selection(connection, only_if))))
+    replies = _cancel_trees(transaction, in_values(connection, runs.c.id, matching), by=by)
+    others = load_runs(connection, roots, ~in_values(connection, runs.c.id, [each.run.id for each in replies]))
+    return replies + [
+        CancelReply(run, CancelResult.TOO_LATE if run.status.terminal else CancelResult.SKIPPED) for run in others
+    ]
 
 
 def _cancel_trees(transaction: Transaction, roots: ColumnElement[bool], *, by: str) -> list[CancelReply]:

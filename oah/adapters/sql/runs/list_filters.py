@@ -53,6 +53,19 @@ def select_conditions(connection: Connection, where: RunSelection) -> list[Colum
     return [*conditions, *list_conditions(connection, runs, where.matching, where.workspace_id, others)]
 
 
+def match_selection(connection: Connection, where: RunSelection) -> list[ColumnElement[bool]]:
+    """Build all SQL conditions of a selection, for a query that finds its runs by their IDs.
+
+    The concatenations keep SQLite on the primary key.
+    """
+    conditions = select_conditions(connection, where)
+    if where.status:
+        conditions.append(runs.c.status.concat("").in_([each.value for each in where.status]))
+    if where.workspace_id is not None:
+        conditions.append(runs.c.workspace_id.concat("") == where.workspace_id)
+    return conditions
+
+
 def is_worker(worker_id: ColumnElement[str], worker: str) -> ColumnElement[bool]:
     """Match a worker's name or ID. An ID is the name, a dot and a nonce."""
     name = func.substr(worker_id, 1, len(worker) + 1)

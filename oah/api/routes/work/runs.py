@@ -11,11 +11,11 @@ from pydantic import AwareDatetime, BeforeValidator, Field
 from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response, StreamingResponse
 
-from oah.api.auth import KEY_CHECK_SECONDS, Caller, needs_scope, needs_scope_or_parent, require_scope
+from oah.api.auth import KEY_CHECK_SECONDS, Caller, needs_scope, needs_scope_or_parent
 from oah.api.dependencies.holds import HeldDownload, find_holder
 from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_visible_run, resolve_run_workspace
-from oah.api.dependencies.run_selection import RequeueFilterBody, select_runs, warn_of_unknown_names
+from oah.api.dependencies.run_selection import RequeueFilterBody, select_condition, select_runs, warn_of_unknown_names
 from oah.api.openapi.responses import returns, returns_media, returns_page
 from oah.api.schemas.options import parse_structured_output
 from oah.api.schemas.requests import (
@@ -253,24 +253,26 @@ class BulkCancelBody(CancelBody):
     filter: RequeueFilterBody | None = Field(
         default=None, description="Selection to use instead of IDs. It needs the `read` scope too."
     )
+    only_if: RequeueFilterBody | None = Field(
+        default=None, description="Filter that each of `run_ids` must still match. It needs the `read` scope too."
+    )
 
 
 @router.post("/runs/cancel", **returns_page(documents.Cancellation), **needs_scope(Scope.RUN))
 def cancel_runs(body: BulkCancelBody, state: ApiStateDep, caller: Caller) -> Response:
     """Cancel several runs and their children in one transaction, so that none starts in between.
 
-    The response lists the runs that were found. Up to 100 IDs may be abbreviated.
+    The response lists the runs that were found. Up to 100 IDs may be abbreviated. A run that no longer matches `filter`
+    or `only_if` is `skipped`.
     """
     context = state.context
     if (body.run_ids is None) == (body.filter is None):
         raise InvalidRequest("exactly one of 'run_ids' and 'filter' is required")
-    selection = None
-    if body.filter is None:
+    selection = select_condition(state, caller, body.filter, body.only_if)
+    if body.filter is None or selection is None:
         given = [admission.validate_text(each, field_name="run_ids", limit=255) for each in body.run_ids or ()]
         run_ids = state.expand_run_ids(caller, given) if caller.has_scope(Scope.READ) else list(map(RunId, given))
     else:
-        require_scope(caller, Scope.READ)
-        selection = body.filter.select(state, caller)
         run_ids = cancel.list_cancellable(context.store.runs, selection)
     found = cancel.cancel_many(
         context.store,
@@ -280,6 +282,7 @@ def cancel_runs(body: BulkCancelBody, state: ApiStateDep, caller: Caller) -> Res
         caller.workspace_id,
         by=caller.actor,
         kill_after=body.kill_after,
+        only_if=selection,
     )
     response = page_response(
         _report_cancellation(state, found[each]) for each in dict.fromkeys(run_ids) if each in found

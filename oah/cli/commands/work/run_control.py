@@ -56,8 +56,8 @@ def cancel(
 ) -> None:
     """Cancel runs and their children, by ID or by filter.
 
-    Prints a result for each run: removed (it will not start), signalled (its worker will stop it) or too_late (it has
-    already finished). Pass - to read IDs from standard input.
+    Prints a result for each run: removed (it will not start), signalled (its worker will stop it), too_late (it has
+    already finished) or skipped (it no longer matches the filters). Pass - to read IDs from standard input.
     """
     if force and grace is not None:
         raise click.UsageError("--force and --grace cannot be used together")
@@ -76,7 +76,7 @@ def cancel(
             client.wait(response["id"])
     else:
         selected = run_ids or _confirm(_find_cancellable(client, filters), yes=yes)
-        ctx.exit(_cancel_all(client, selected, grace=grace, force=force, wait=wait, as_json=as_json))
+        ctx.exit(_cancel_all(client, selected, filters, grace=grace, force=force, wait=wait, as_json=as_json))
 
 
 def _find_cancellable(client: Client, filters: dict[str, Any]) -> Sequence[documents.ListedRun]:
@@ -111,17 +111,40 @@ def _expand(client: Client, run_id: str) -> str:
     return run_id
 
 
+def _cancel_batch(
+    client: Client, run_ids: Sequence[str], filters: dict[str, Any], *, grace: float | None, force: bool
+) -> list[documents.Cancellation]:
+    """Cancel the runs that still match the filters. A run without a result is left for a request of its own."""
+    skipped: list[documents.Cancellation] = []
+    if filters:
+        with suppress(InvalidRequest, Forbidden):  # With an older API or a run key, this command checks the filters.
+            return client.cancel_many(run_ids, grace=grace, force=force, only_if=filters)
+        matching = {run["id"] for run in _find_cancellable(client, filters)}
+        changed = (client.run(each) for each in run_ids if each not in matching)
+        skipped = [{"id": run["id"], "status": run["status"], "result": "skipped"} for run in changed]
+        run_ids = [each for each in run_ids if each in matching]
+    with suppress(InvalidRequest, Forbidden):  # An older API and a run key cancel one run at a time.
+        return skipped + client.cancel_many(run_ids, grace=grace, force=force)
+    return skipped
+
+
 def _cancel_all(
-    client: Client, run_ids: Sequence[str], *, grace: float | None, force: bool, wait: bool, as_json: bool
+    client: Client,
+    run_ids: Sequence[str],
+    filters: dict[str, Any],
+    *,
+    grace: float | None,
+    force: bool,
+    wait: bool,
+    as_json: bool,
 ) -> Exit:
     items: list[Mapping[str, object]] = []
     code = Exit.DONE
     run_ids = [_expand(client, run_id) for run_id in run_ids]
     cancelled: dict[str, documents.Cancellation] = {}
-    with suppress(InvalidRequest, Forbidden):  # An older API and a run key cancel one run at a time.
-        for start in range(0, len(run_ids), _MAX_RUNS_PER_REQUEST):
-            batch = run_ids[start : start + _MAX_RUNS_PER_REQUEST]
-            cancelled |= {each["id"]: each for each in client.cancel_many(batch, grace=grace, force=force)}
+    for start in range(0, len(run_ids), _MAX_RUNS_PER_REQUEST):
+        batch = run_ids[start : start + _MAX_RUNS_PER_REQUEST]
+        cancelled |= {each["id"]: each for each in _cancel_batch(client, batch, filters, grace=grace, force=force)}
     for run_id in run_ids:
         try:
             response = cancelled.get(run_id) or client.cancel(run_id, grace=grace, force=force)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.ports.store.types import CancelReply
+from oah.ports.store.types import CancelReply, RunSelection
 
 
 class CancellationStore(Protocol):
@@ -15,8 +15,18 @@ class CancellationStore(Protocol):
     Each method returns one reply for every run that it reached, descendants included.
     """
 
-    def cancel_runs(self, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, by: str) -> list[CancelReply]:
-        """Cancel runs by ID. A run that is missing or in another workspace gets no reply."""
+    def cancel_runs(
+        self,
+        run_ids: Sequence[RunId],
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        only_if: RunSelection | None = None,
+    ) -> list[CancelReply]:
+        """Cancel runs by ID. A run that is missing or in another workspace gets no reply.
+
+        `only_if` is checked under the sessions' locks. A run that does not match it is left alone.
+        """
         ...
 
     def cancel_session(self, session_id: SessionId, *, by: str, children_of: RunId | None = None) -> list[CancelReply]:

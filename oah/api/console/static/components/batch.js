@@ -11,14 +11,15 @@ const OUTCOMES = {
   removed: "Cancelled",
   signalled: "Stopping",
   too_late: "Skipped: already finished",
+  skipped: "Skipped: no longer matches",
   invalid_status: "Skipped: not finished",
   session_closed: "Skipped: session is closed",
 };
 
 const idsOf = (rows) => rows.map((row) => row.id);
 
-async function cancelAll(runs) {
-  const { items } = await post("runs/cancel", { run_ids: idsOf(runs) });
+async function cancelAll(runs, only_if) {
+  const { items } = await post("runs/cancel", { run_ids: idsOf(runs), only_if });
   const results = new Map(items.map(({ id, result }) => [id, result]));
   return { items: runs.map(({ id }) => ({ id, outcome: results.get(id) ?? "not_found" })) };
 }
@@ -32,8 +33,14 @@ export const CANCEL = {
   preview: (runs) => ({
     items: runs.map((run) => ({ id: run.id, outcome: isFinished(run) ? "too_late" : "cancelled" })),
   }),
-  apply: cancelAll,
+  apply: (runs) => cancelAll(runs),
 };
+
+/** Cancel the selected runs of a list, except those that have left its `status` filter since. */
+export const cancelListed = ({ status }) => ({
+  ...CANCEL,
+  apply: (runs) => cancelAll(runs, status ? { status: status.split(",") } : undefined),
+});
 
 export const REQUEUE = {
   verb: "Requeue",

@@ -1,6 +1,6 @@
 // The list of runs, with filters and batch actions.
 import { Card, PageHeader } from "../components/basics.js";
-import { BatchButton, CANCEL, REQUEUE } from "../components/batch.js";
+import { BatchButton, cancelListed, REQUEUE } from "../components/batch.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import {
   Filters,
@@ -57,7 +57,7 @@ export function Runs({ query }) {
         selection.rows.length > 0 &&
         html`<span class="muted" role="status">${selection.rows.length} selected, updates paused</span>`
       }
-      ${can("run") && html`<${BatchButton} operation=${CANCEL} selection=${selection} />`}
+      ${can("run") && html`<${BatchButton} operation=${cancelListed(query)} selection=${selection} />`}
       ${can("operate") && html`<${BatchButton} operation=${REQUEUE} selection=${selection} />`}
     <//>
     <${Card}>
