@@ -34,10 +34,9 @@ DELEGATED = "delegated"
 REWOUND_TO = "rewound_to"
 """A stored session option that is not part of the API. It names the run after which a rewound session begins."""
 PENDING_SETTINGS = "queued_at"
-"""A stored run option that is not part of the API. It holds the settings that the session gets when the run starts.
+"""A stored run option that is not part of the API. It holds a request's settings until its run starts.
 
-They may contain secrets. Release 0.8.0 shows unknown options in a run's document, so this one has the name of a
-field that overwrites it there.
+Release 0.9.0 enforces them under this name. It shows any other unknown option in a run's document.
 """
 SUBMIT_WARNING = "submit_warning"
 """A stored run option that is not part of the API. The worker adds its text to the run's warnings."""

@@ -38,7 +38,13 @@ def build_keyed_sessions(state: ApiState, caller: Principal, body: SessionBody, 
         by=caller.actor,
     )
     update_idle = partial(
-        sessions.update, context.store, context.broker, rules=context.rules, by=caller.actor, only_if_idle=True
+        sessions.update,
+        context.store,
+        context.broker,
+        rules=context.rules,
+        by=caller.actor,
+        only_if_idle=True,
+        is_request=True,
     )
     return KeyedSessions(
         store=context.store.sessions,

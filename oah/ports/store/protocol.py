@@ -405,8 +405,11 @@ class SessionStore(Protocol):
         *,
         by: str = "system",
         only_if_idle: bool = False,
+        is_request: bool = False,
     ) -> Session:
         """Update a session's columns. `options` are merged, and None removes one.
+
+        A setting changes for every later attempt. With `is_request`, the existing runs keep their settings instead.
 
         Raises Conflict `session_busy` if a setting would change while a run is active. With `only_if_idle`, a queued
         run counts too.
@@ -414,10 +417,14 @@ class SessionStore(Protocol):
         ...
 
     def apply_pending_settings(self, fence: RunFence) -> Session | None:
-        """Move the settings that a starting run carries to its session, and return the session.
+        """Apply the requested settings that are due when a run starts, and return its session as that run sees it.
 
         A repeated call changes nothing. Returns None if the attempt is fenced out.
         """
+        ...
+
+    def get_acting_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+        """Return a session with the settings of its active run, which may be older than its own. Raises NotFound."""
         ...
 
     def move_key(self, source: SessionId, key: str, new: Session, *, once: Idempotency | None, by: str) -> Session:

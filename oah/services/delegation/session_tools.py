@@ -128,10 +128,16 @@ class SessionTools(Tools):
     def _prepare(self, child: Child) -> None:
         """Reopen a child that was closed with its lead, and give it the lead's current settings."""
         services = self._services
-        lead = self._store.sessions.get_session(SessionId(self._lead), self._workspace_id)
+        lead = self._store.sessions.get_acting_session(SessionId(self._lead), self._workspace_id)
         if changes := follow_lead(child.session, lead, services.rules):
             sessions.update(
-                self._store, services.broker, child.session, changes, rules=services.rules, by=self._sender.by
+                self._store,
+                services.broker,
+                child.session,
+                changes,
+                rules=services.rules,
+                by=self._sender.by,
+                is_request=True,
             )
         if child.session.state is not SessionState.OPEN:
             self._store.delegation.set_closes_with_lead(child.session.id, closes=True)

@@ -126,7 +126,7 @@ class ParentScope:
 
 def load_parent_scope(store: Store, fence: RunFence, rules: ChildRunRules) -> ParentScope:
     """Load the scope of the attempt identified by `fence`. Raises `NotFound` or `Unavailable`."""
-    return ParentScope(store, fence, rules, store.sessions.get_session(fence.session_id, None))
+    return ParentScope(store, fence, rules, store.sessions.get_acting_session(fence.session_id, None))
 
 
 def get_child_run(store: RunStore, parent: RunId, run_id: RunId) -> Run:

@@ -90,8 +90,7 @@ class KeyedSessions:
         """Attach the request's session settings to the run, resolved as they would be for a new session.
 
         The worker applies the settings when this run starts. Earlier runs are therefore unaffected, and a concurrent
-        request cannot change this run's settings. An idle session is also updated at once, because a worker of release
-        0.8.0 ignores settings attached to a run.
+        request cannot change this run's settings. An idle session is also updated at once, so that it shows them.
 
         Raises the errors of `prepare` and `update_idle`, or `Conflict` (`session_field_fixed`).
         """
@@ -106,8 +105,8 @@ class KeyedSessions:
             except Conflict as error:
                 if error.code != "session_busy":
                     raise
-                if run.on_busy is OnBusy.STEER:  # The active run would act on the text with its old settings.
-                    run = replace(run, on_busy=OnBusy.ENQUEUE)
+        if run.on_busy is OnBusy.STEER and find_changes(self.store.get_acting_session(session.id, None), settings):
+            run = replace(run, on_busy=OnBusy.ENQUEUE)  # The active run would act on the text with its own settings.
         return _with_option(run, PENDING_SETTINGS, to_columns(settings))
 
     def _choose_session(self, idempotency_key: str | None, prepare_run: Callable[[Session], NewRun]) -> Session:

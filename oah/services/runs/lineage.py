@@ -12,8 +12,8 @@ def read_parent_session(store: Store, child: Session, creator: RunId) -> Session
     """Return the session whose run `creator` created the session `child`. Raises `NotFound`.
 
     A child that was started with the `delegate` tool stores its parent's ID. That parent is found even after retention
-    has deleted the run.
+    has deleted the run. It has the settings of its active run, if there is one.
     """
     delegated = read_delegated(child)
     parent = delegated["lead"] if delegated else store.runs.get_run(creator, child.workspace_id).session_id
-    return store.sessions.get_session(parent, child.workspace_id)
+    return store.sessions.get_acting_session(parent, child.workspace_id)

@@ -165,8 +165,11 @@ def update(
     rules: admission.AdmissionRules,
     by: str,
     only_if_idle: bool = False,
+    is_request: bool = False,
 ) -> Session:
     """Update a session's changeable fields. None removes a setting.
+
+    With `is_request`, the settings are those of a new run, and the existing runs keep theirs.
 
     Raises `NotFound`, `InvalidRequest`, `PayloadTooLarge` or `Forbidden`. Raises `Conflict` (`session_busy`) if a
     setting would change while a run is active, or with `only_if_idle` also while one is queued.
@@ -177,7 +180,7 @@ def update(
     if columns:
         _check_settings(store, session, columns, rules)
     updated = store.sessions.update_session(
-        session.id, session.workspace_id, others | columns, by=by, only_if_idle=only_if_idle
+        session.id, session.workspace_id, others | columns, by=by, only_if_idle=only_if_idle, is_request=is_request
     )
     # A worker of 0.3.0 or earlier does not compare the options itself, and one of 0.8.0 misses a removed variable.
     if updated.options != session.options or updated.env != session.env:

@@ -44,6 +44,7 @@ RUN_COLUMNS = (
     "exit_code", "error_code", "error_message", "recovery", "recovery_state", "note", "metadata", "started_at",
     "ended_at", "order_mode", "start_by", "idle_timeout_ms", "step_timeout_ms", "retry", "recovery_strategy",
     "recovery_max_attempts", "stop_reason", "voided", "kind", "priority", "report", "options", "actor",
+    "settings_version",
 )  # fmt: skip
 SESSION_COLUMNS = (
     "id", "workspace_id", "pool", "agent", "state", "created_at", "queued_count", "event_seq", "holds", "session_ref",
@@ -153,7 +154,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         recoveries, failures, retries, timeout_ms, deadline, parent, worker, token, cancel_at, cancel_by, result, blob,
         exit_code, error_code, error_message, recovery, recovery_state, note, metadata, started, ended,
         order_mode, start_by, idle_ms, step_ms, retry, strategy, max_attempts, stop_reason, voided, kind, priority,
-        report, options, actor,
+        report, options, actor, settings_version,
     ) = row  # fmt: skip
     return Run(
         id=RunId(run_id),
@@ -199,6 +200,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         stop_reason=None if stop_reason is None else StopReason(stop_reason),
         voided=bool(voided),
         kind=RunKind(kind),
+        settings_version=settings_version,
         actor=actor,
         started_at=to_optional_datetime(started),
         ended_at=to_optional_datetime(ended),

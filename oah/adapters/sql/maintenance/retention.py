@@ -21,6 +21,7 @@ from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.maintenance.session_storage import SessionStorageRepository, record_activity
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
+from oah.adapters.sql.runs.session_settings import delete_unused_copies
 from oah.adapters.sql.schema.blobs import SHARED_BASES, deleted_sessions, storage_formats
 from oah.adapters.sql.schema.delegation import delegations
 from oah.adapters.sql.schema.fleet import OPEN_DECISION, rollouts, scale_decisions
@@ -288,6 +289,7 @@ class RetentionRepository(Repository):
             for table in (run_steps, run_attempts):
                 connection.execute(delete(table).where(table.c.run_id.in_(ids)))
             connection.execute(delete(runs).where(runs.c.id.in_(ids)))
+            delete_unused_copies(connection, free)
         return len(ids)
 
 

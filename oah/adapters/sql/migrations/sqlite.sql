@@ -555,6 +555,14 @@ CREATE TABLE run_events (
 	CONSTRAINT pk_run_events PRIMARY KEY (session_id, number)
 );
 
+CREATE TABLE run_settings (
+	session_id TEXT NOT NULL,
+	version INTEGER NOT NULL,
+	settings JSON NOT NULL,
+	CONSTRAINT pk_run_settings PRIMARY KEY (session_id, version),
+	CONSTRAINT fk_run_settings_session_id FOREIGN KEY(session_id) REFERENCES sessions (id) ON DELETE CASCADE
+);
+
 CREATE TABLE run_steps (
 	run_id TEXT NOT NULL,
 	number INTEGER NOT NULL,
@@ -601,7 +609,7 @@ CREATE TABLE runs (
 	created_at BIGINT NOT NULL,
 	queued_at BIGINT NOT NULL,
 	started_at BIGINT,
-	ended_at BIGINT, max_retries INTEGER, order_mode TEXT DEFAULT 'strict' NOT NULL, start_by BIGINT, idle_timeout_ms BIGINT, step_timeout_ms BIGINT, retry JSON, recovery_strategy TEXT, recovery_max_attempts INTEGER, stop_reason TEXT, voided BOOLEAN DEFAULT (false) NOT NULL, kind TEXT DEFAULT 'prompt' NOT NULL, priority SMALLINT DEFAULT '0' NOT NULL, report JSON, options JSON, limits_attempt INTEGER, actor TEXT,
+	ended_at BIGINT, max_retries INTEGER, order_mode TEXT DEFAULT 'strict' NOT NULL, start_by BIGINT, idle_timeout_ms BIGINT, step_timeout_ms BIGINT, retry JSON, recovery_strategy TEXT, recovery_max_attempts INTEGER, stop_reason TEXT, voided BOOLEAN DEFAULT (false) NOT NULL, kind TEXT DEFAULT 'prompt' NOT NULL, priority SMALLINT DEFAULT '0' NOT NULL, report JSON, options JSON, limits_attempt INTEGER, actor TEXT, settings_version INTEGER,
 	CONSTRAINT pk_runs PRIMARY KEY (id),
 	CONSTRAINT fk_runs_session_id FOREIGN KEY(session_id) REFERENCES sessions (id)
 );
@@ -1141,7 +1149,7 @@ CREATE UNIQUE INDEX ux_worker_commands_request_id ON worker_commands (request_id
 
 INSERT INTO oah_schema_compatibility VALUES ('0.1.0');
 
-INSERT INTO oah_schema_revision VALUES ('0029');
+INSERT INTO oah_schema_revision VALUES ('0030');
 
 INSERT INTO oah_schema_version VALUES ('0010');
 

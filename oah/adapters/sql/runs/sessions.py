@@ -21,7 +21,12 @@ from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.runs.session_audit import WORKSPACE_INDEX, audit_session, was_open
 from oah.adapters.sql.runs.session_keys import assign_key, locked_key, select_latest, select_submitted
-from oah.adapters.sql.runs.session_settings import apply_pending_settings, change_settings, require_lasting_change
+from oah.adapters.sql.runs.session_settings import (
+    SELECT_ACTING_SESSION,
+    acting_session_from_row,
+    apply_requests,
+    change_settings,
+)
 from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, run_events, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.sessions.session import HoldReason, Session, SessionState
@@ -192,6 +197,7 @@ class SessionRepository(Repository):
         *,
         by: str = "system",
         only_if_idle: bool = False,
+        is_request: bool = False,
     ) -> Session:
         # Only the fields in `UPDATABLE_FIELDS` can change.
         if unknown := set(changes) - UPDATABLE_FIELDS:
@@ -207,17 +213,20 @@ class SessionRepository(Repository):
         with self._locked_session(session_id, workspace_id) as transaction:
             if settings:
                 is_busy = _is_busy(transaction, session_id, counts_queued=only_if_idle)
-                require_lasting_change(transaction, session_id, settings)
-                change_settings(transaction, session_id, settings, is_busy=is_busy, by=by)
+                change_settings(transaction, session_id, settings, is_busy=is_busy, is_request=is_request, by=by)
             if values:
                 transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(**values))
             return _get_session(transaction.connection, session_id, workspace_id)
 
     def apply_pending_settings(self, fence: RunFence) -> Session | None:
         with self._transaction([fence.session_id]) as transaction:
-            if not apply_pending_settings(transaction, fence):
+            if not apply_requests(transaction, fence):
                 return None
-            return _get_session(transaction.connection, fence.session_id, None)
+            return _get_acting_session(transaction.connection, fence.session_id, None)
+
+    def get_acting_session(self, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+        with self._database.read() as connection:
+            return _get_acting_session(connection, session_id, workspace_id)
 
     def move_key(self, source: SessionId, key: str, new: Session, *, once: Idempotency | None, by: str) -> Session:
         workspace_id = new.workspace_id
@@ -377,6 +386,13 @@ _SESSION_BY_ID = select(*pick_columns(sessions, SESSION_COLUMNS)).where(sessions
 
 def _get_session(connection: Connection, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
     return _require_session(connection.execute(_SESSION_BY_ID, {"id": session_id}).first(), session_id, workspace_id)
+
+
+def _get_acting_session(connection: Connection, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:
+    row = connection.execute(SELECT_ACTING_SESSION.where(sessions.c.id == session_id)).first()
+    if row is None or workspace_id not in (None, row[WORKSPACE_INDEX]):
+        raise NotFound(f"session {session_id} not found")
+    return acting_session_from_row(row)
 
 
 def _require_session(row: Any, session_id: SessionId, workspace_id: WorkspaceId | None) -> Session:

@@ -152,6 +152,15 @@ sessions = Table(
     postgresql_with={"fillfactor": "60"},
 )
 
+# The settings that a session had for its earlier runs. See `oah/adapters/sql/runs/session_settings.py`.
+run_settings = Table(
+    "run_settings",
+    metadata,
+    Column("session_id", Text, ForeignKey("sessions.id", ondelete="CASCADE"), primary_key=True),
+    Column("version", Integer, primary_key=True),
+    Column("settings", Json, nullable=False),
+)
+
 runs = Table(
     "runs",
     metadata,
@@ -215,6 +224,8 @@ runs = Table(
     # The latest attempt whose worker enforces usage limits and host lists. A trigger refuses other starts of such runs.
     Column("limits_attempt", Integer),
     Column("actor", Text),
+    # The run's row in `run_settings`, or null while it has the settings of its session.
+    Column("settings_version", Integer),
 )
 Index("ux_runs_active", runs.c.session_id, unique=True, postgresql_where=text(ACTIVE), sqlite_where=text(ACTIVE))
 Index(

@@ -81,7 +81,7 @@ def _load_mask(state: ApiState, caller: Principal, run_id: str) -> SecretMask:
     """Return the mask for text that a run reports here, which does not pass through its worker."""
     store = state.context.store
     session_id = (caller.fence or store.runs.get_run(RunId(run_id), caller.workspace_id)).session_id
-    return state.context.secrets.build_mask(store.sessions.get_session(session_id, None))
+    return state.context.secrets.build_mask(store.sessions.get_acting_session(session_id, None))
 
 
 @router.post("/steps", **returns(documents.Step, 201), **needs_run_access())

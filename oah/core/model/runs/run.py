@@ -212,6 +212,8 @@ class Run:
     options: RunOptions = field(default_factory=RunOptions)
     actor: str | None = None
     """The submitter. Releases before 0.5.0 recorded none."""
+    settings_version: int | None = None
+    """Set once a later request has changed the session's settings. It names the copy that this run keeps."""
 
     @property
     def is_asleep(self) -> bool:

@@ -7,8 +7,9 @@ from dataclasses import replace
 from typing import Any, cast
 
 from oah.core.model.fields import SETTING_OPTIONS
+from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
-from oah.core.options import Permissions, SessionOptions
+from oah.core.options import OWN_PERMISSIONS, PENDING_SETTINGS, Permissions, SessionOptions
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.sessions import own_permissions
 
@@ -44,6 +45,32 @@ def apply_columns(session: Session, columns: Mapping[str, Any]) -> Session:
     merged = {**session.options, **columns.get("options", {})}
     options = {name: value for name, value in merged.items() if value is not None}
     return replace(session, env=columns.get("env", session.env), options=cast(SessionOptions, options))
+
+
+def copy_settings(session: Session) -> dict[str, Any]:
+    """Return the columns with which `apply_columns` gives any later state of the session these settings again."""
+    options = {name: session.options.get(name) for name in (*SETTING_OPTIONS, OWN_PERMISSIONS)}
+    return {"options": options, "env": dict(session.env)}
+
+
+def merge_columns(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the columns that have the effect of both updates."""
+    return {**earlier, **later, "options": {**earlier.get("options", {}), **later.get("options", {})}}
+
+
+def list_changed_settings(before: Session, after: Session) -> list[str]:
+    """Return the names of the settings that differ between two states of a session."""
+    old, new = ({**each.options, "env": each.env} for each in (before, after))
+    return [name for name in old | new if old.get(name) != new.get(name)]
+
+
+def may_have_other_settings(run: Run, session: Session) -> bool:
+    """Return whether a starting run's settings may differ from those in its session's row.
+
+    A run at the front of the queue may have overtaken a request, and only a session with a key gets requests.
+    """
+    has_overtaken = run.position <= 0 and session.key is not None and session.queued_count > 0
+    return run.settings_version is not None or PENDING_SETTINGS in run.options or has_overtaken
 
 
 def list_undone_settings(changed: Session, columns: Mapping[str, Any], later: Mapping[str, Any]) -> list[str]:

@@ -1,10 +1,12 @@
-"""Only a run's active attempt can move the run's settings to its session."""
+"""A request gives its settings to its own run and to later ones, and only an active attempt can apply them."""
 
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
 from oah.core.options import PENDING_SETTINGS
+from oah.core.policy.maintenance.retention import RetentionKind
 from tests.support.harnesses.store_driver import fence_of
 
 ENV = {"STAGE": "test"}
@@ -37,3 +39,43 @@ def test_settled_attempt_changes_no_settings(store, store_driver, fence):
 
 def test_repeated_call_returns_the_changed_session(store, fence):
     assert [store.sessions.apply_pending_settings(fence).env for _ in range(2)] == [ENV, ENV]
+
+
+def request(stage):
+    return {"options": {PENDING_SETTINGS: {"env": {"STAGE": stage}}}}
+
+
+def work(store_driver):
+    """Complete the next run. Return its attempt's stage, and the session's stage afterwards."""
+    fence, sessions = fence_of(store_driver.start()), store_driver.store.sessions
+    stage = sessions.apply_pending_settings(fence).env.get("STAGE")
+    assert sessions.get_acting_session(fence.session_id, None).env.get("STAGE") == stage
+    store_driver.settle(fence)
+    return stage, sessions.get_acting_session(fence.session_id, None).env.get("STAGE")
+
+
+@pytest.mark.parametrize(("patch", "expected"), [(None, ("old", "new")), ("fixed", ("fixed", "fixed"))])
+def test_request_that_was_cancelled_before_its_start_changes_only_its_own_run(store, store_driver, patch, expected):
+    cancelled = store_driver.submit(**request("old"))
+    store.cancellations.cancel_runs([cancelled.id], None, by="test")
+    store_driver.submit(**request("new"))
+    assert work(store_driver) == ("new", "new")
+    if patch:
+        store.sessions.update_session("s1", None, {"env": {"STAGE": patch}})
+    store.requeues.requeue(cancelled.id, None, by="test")
+    assert work(store_driver) == expected
+
+
+def test_copies_exist_only_after_a_change_and_expire_with_their_runs(store, store_driver):
+    def count_copies():
+        return store_driver.behind.query("SELECT count(*) FROM run_settings")[0][0]
+
+    counts = []
+    for stage in ("a", "a", "b", "b"):
+        store_driver.submit(**request(stage))
+        work(store_driver)
+        counts.append(count_copies())
+    age = timedelta(0)
+    store.retention.prune(RetentionKind.EVENTS, age, after=None, limit=10)
+    store.retention.prune_runs(store.retention.find_prunable_runs(age, after=None, limit=10).ids, age)
+    assert (counts, count_copies()) == ([0, 0, 1, 1], 0)
