@@ -12,6 +12,8 @@ from pathlib import Path
 
 import psutil
 
+from oah import __version__
+
 PAGE = Path(__file__).parents[1] / "docs" / "reference" / "performance.md"
 PLOT_NAME = "throughput.svg"
 _LOAD_AT_START = os.getloadavg()[0]
@@ -48,10 +50,11 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str | float | None]]) -
 
 
 def describe_machine() -> str:
-    """Describe the hardware, and how busy it was before the benchmark."""
+    """Name the release and the hardware, and say how busy the machine was before the benchmark."""
     model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     return (
-        f"Measured on {len(os.sched_getaffinity(0))} cores ({model[1] if model else platform.machine()}) "
+        f"OAH {__version__}, measured on {len(os.sched_getaffinity(0))} cores "
+        f"({model[1] if model else platform.machine()}) "
         f"with {psutil.virtual_memory().total / 2**30:.0f} GiB and Python {platform.python_version()}. "
         f"The load average at the start was {_LOAD_AT_START:.1f}."
     )

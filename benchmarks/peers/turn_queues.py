@@ -5,11 +5,11 @@ Usage: `python -m benchmarks.peers.turn_queues NAME URL TURNS SLOTS`.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import sys
 import time
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -79,57 +79,42 @@ async def drain_procrastinate(url: str, turns: int, slots: int) -> None:
             await app.run_worker_async(concurrency=slots, wait=False)
 
 
-def _define_dbos_turn() -> Any:
-    from dbos import DBOS
-
-    def call_tool(arguments: dict[str, str]) -> str:
-        DBOS.write_stream("events", {"text": workload.TEXT, "step_started": arguments})
-        time.sleep(workload.TOOL_SECONDS)
-        return workload.TOOL_OUTPUT
-
-    step = DBOS.step()(call_tool)
-
-    def run_turn(turn: int, text: str) -> dict[str, int]:
-        with _timed(turn):
-            for _ in range(workload.TOOL_CALLS):
-                step(workload.TOOL_INPUT)
-        return {"input_tokens": workload.INPUT_TOKENS, "output_tokens": workload.OUTPUT_TOKENS}
-
-    return DBOS.workflow()(run_turn)
-
-
-def drain_dbos(url: str, turns: int, slots: int) -> None:
-    """Use a queue with one partition for each session, a durable step for each call, and a stream."""
+async def drain_dbos(url: str, turns: int, slots: int) -> None:
+    """Use a queue with one partition for each session. A turn is a workflow without durable steps."""
     from dbos import DBOS, SetEnqueueOptions
 
-    DBOS(config={"name": "turns", "system_database_url": url, "log_level": "ERROR"})
-    workflow = _define_dbos_turn()
-    DBOS.launch()
-    handles = []
-    for turn in range(turns):  # The turns wait until their queue is registered.
-        with SetEnqueueOptions(queue_partition_key=str(_session_of(turn, slots))):
-            handles.append(DBOS.enqueue_workflow("turns", workflow, turn, workload.PAYLOAD))
-    watched = handles[:: workload.TURNS_PER_VIEWER]
-    with ThreadPoolExecutor(len(watched)) as pool:
-        viewers = [pool.submit(list, DBOS.read_stream(each.workflow_id, "events")) for each in watched]
+    loop = asyncio.get_running_loop()
+
+    def drain(job: Callable[[int, str], None]) -> None:
+        DBOS(config={"name": "turns", "system_database_url": url, "log_level": "ERROR"})
+        workflow = DBOS.workflow()(job)
+        DBOS.launch()
+        handles = []
+        for turn in range(turns):  # The turns wait until their queue is registered.
+            with SetEnqueueOptions(queue_partition_key=str(_session_of(turn, slots))):
+                handles.append(DBOS.enqueue_workflow("turns", workflow, turn, workload.PAYLOAD))
         DBOS.register_queue(
             "turns", worker_concurrency=slots, partition_concurrency=1, polling_interval_sec=_DBOS_POLL_SECONDS
         )
-        if {len(each.result()) for each in viewers} != {workload.TOOL_CALLS}:
-            raise RuntimeError("a viewer missed tool calls")
-    for handle in handles:
-        handle.get_result()
-    DBOS.destroy()
+        for handle in handles:
+            handle.get_result()
+        DBOS.destroy()
+
+    async with open_records(url, turns) as records:
+
+        def job(turn: int, text: str) -> None:
+            with _timed(turn):
+                asyncio.run_coroutine_threadsafe(records.run_turn(turn, _session_of(turn, slots)), loop).result()
+
+        await asyncio.to_thread(drain, job)
 
 
 def main(name: str, url: str, turns: int, slots: int) -> None:
     """Drain one system's queue, and print the rate from the first start to the last end."""
     import uvloop
 
-    if name == "DBOS":
-        drain_dbos(url, turns, slots)
-    else:
-        uvloop.run({"PgQueuer": drain_pgqueuer, "Procrastinate": drain_procrastinate}[name](url, turns, slots))
+    drain = {"DBOS": drain_dbos, "PgQueuer": drain_pgqueuer, "Procrastinate": drain_procrastinate}[name]
+    uvloop.run(drain(url, turns, slots))
     if len(_SPANS) != turns:
         raise RuntimeError(f"only {len(_SPANS)} of {turns} turns ran")
     starts, ends = zip(*_SPANS.values(), strict=True)
