@@ -176,9 +176,10 @@ def test_trial_reviews_a_merged_pull_request_without_its_comments_and_writes_not
     assert (trials[0]["max_cost_usd"], {each[0] for each in repo.forge.requests}) == (2, {"GET"})
 
 
-def test_readme_sets_up_a_watch_and_its_reviews_without_a_warning(api, repo):
-    readme = (Path(__file__).parents[3] / "README.md").read_text()
-    section = readme.split("## From an issue to a pull request")[1].split("\n## ")[0]
+def test_guides_set_up_a_watch_and_its_reviews_without_a_warning(api, repo):
+    guides = Path(__file__).parents[3] / "docs/how-to"
+    section = (guides / "repositories.md").read_text().partition("## 3. ")[0]
+    section += (guides / "review-pull-requests.md").read_text().partition("\n## ")[0]
     lines = section.replace("\\\n", "").replace("https://git.example.com/team/shop.git", repo.url).splitlines()
     for line in lines:
         if line.startswith(("oah secret ", "oah workspace ", "oah repo ")):

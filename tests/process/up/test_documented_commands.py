@@ -1,6 +1,6 @@
 """Run the commands of the README, tutorial and guides against `oah up`, and compare the output that they show.
 
-The README's commands for real agents run in tests/system/agents/test_quick_start.py.
+The README's commands for real agents run in tests/system/agents/test_readme.py.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Type the README's blocks in order, in a new clone and a clean home, with the real programs and a mock model."""
+"""Type the README's blocks and two guides' first blocks, in a clean home, with the real programs and a mock model."""
 
 import os
 import re
@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -31,9 +32,9 @@ OWN_NETWORK = (
 """Other tests may use the default ports of the three processes."""
 
 
-def read_blocks():
+def read_blocks(page):
     """Return the commands or the code of each block. A console block's other lines are its output."""
-    found = re.findall(r"```(\w+)\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    found = re.findall(r"```(\w+)\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
     return [
         "\n".join(re.findall(r"^\$ (.*)", text, re.MULTILINE)) if kind == "console" else text
         for kind, text in found
@@ -76,28 +77,32 @@ def type_block(laptop, block, *, typed="", cwd=None, prefix=()):
 
 
 @contextmanager
-def run_oah_up(laptop):
-    with subprocess.Popen(["oah", "up"], cwd=laptop.repository, env=laptop.env) as up:
+def run_oah_up(laptop, directory):
+    with subprocess.Popen(["oah", "up"], cwd=directory, env=laptop.env) as up:
         try:
-            type_block(laptop, "until oah doctor >/dev/null 2>&1; do sleep 1; done")
+            type_block(laptop, "until oah doctor >/dev/null 2>&1; do sleep 1; done", cwd=directory)
             yield
-            type_block(laptop, "oah down")
+            up.send_signal(signal.SIGINT)
             up.wait(120)
         finally:
             up.send_signal(signal.SIGTERM)
 
 
 def test_blocks_work_when_typed(laptop, model):
-    # tests/integration/watches/test_watch_api.py runs the pull request's block, whose git server is an example.
-    make, install, processes, program, application, prompts, shell, delegation, _pull_request = read_blocks()
+    make, start, program, application, prompts, shell = read_blocks("README.md")
+    processes = read_blocks("docs/how-to/deploy.md")[0]
+    delegation = read_blocks("docs/how-to/delegate.md")[0]
     type_block(laptop, make.replace("make ", "make --dry-run "))  # CI runs both targets itself.
-    type_block(laptop, install)
+    *install, last = start.splitlines()
+    assert last == "oah up"
+    trial = Path(type_block(laptop, "\n".join([*install, "pwd"])).splitlines()[-1])
     assert type_block(laptop, processes, prefix=OWN_NETWORK) == "hello\n"
     eventually(lambda: "/bin/oah-" not in str(laptop.processes()), within=120, every=0.5)
 
-    (laptop.repository / "ticket.py").write_text(program)
-    with run_oah_up(laptop):
-        type_block(laptop, f"oah workspace defaults --env ANTHROPIC_BASE_URL={model.url} --env HTTPS_PROXY={model.url}")
+    (trial / "ticket.py").write_text(program)
+    with run_oah_up(laptop, trial):
+        defaults = f"oah workspace defaults --env ANTHROPIC_BASE_URL={model.url} --env HTTPS_PROXY={model.url}"
+        type_block(laptop, defaults, cwd=trial)
         assert "heard=Draft a reply about a late order" in type_block(laptop, application, typed="dummy-key\n")
 
     laptop.env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1"}  # Keeps the programs' requests on this machine.
