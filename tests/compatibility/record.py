@@ -117,6 +117,7 @@ def record_data(name: str, database_url: str | None) -> None:
             manifest["paths"] += manifest["environment"].pop("paths")
             manifest["direct"] = stored_environments.write_direct_session(api, model.url)
             manifest["keyed"] = stored_conversations.write_keyed_session(api)
+            manifest["rewound"] = stored_conversations.write_rewound_key(api)
             manifest["lead"] = stored_conversations.write_lead(api)
             manifest["breaker"] = stored_conversations.write_breaker(api)
             manifest["person"] = stored_people.write_person(api, identity)
@@ -126,6 +127,7 @@ def record_data(name: str, database_url: str | None) -> None:
             fleet.kill(0, signal.SIGTERM, reap=30)
             stored_pending.send_message(api, manifest["child"]["session"], "second message")
             manifest |= stored_data.write_backlog(api, manifest["diaries"])
+            manifest["queued_update"] = stored_conversations.write_queued_update(api)
             manifest["documents"] = {path: stored_data.read(api, path) for path in manifest.pop("paths")}
         redis.client().save()
         stored_people.extend_sign_ins(database_url or f"sqlite:///{directory}/oah.db")
@@ -143,7 +145,7 @@ def record_data(name: str, database_url: str | None) -> None:
         shutil.rmtree(directory / "homes" / "default" / manifest["diaries"]["archived"])
         stored_work.remove_local_files(directory, manifest["work"]["files"])
         stored_work.remove_local_files(directory, manifest["direct"])
-        for session in manifest["lead"].values():
+        for session in (*manifest["lead"].values(), manifest["rewound"]["former"], manifest["rewound"]["session"]):
             stored_work.remove_local_files(directory, session)
         for turn in manifest["turns"].values():
             stored_work.remove_local_files(directory, turn["session"])

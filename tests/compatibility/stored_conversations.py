@@ -1,6 +1,6 @@
 """Fill a deployment with a keyed session, an open breaker and a lead that has applied part of a child's change.
 
-The archives have these since 0.8.0.
+The archives have these since 0.8.0, and a rewound key and a queued update since 0.9.0.
 """
 
 import json
@@ -15,6 +15,8 @@ from tests.support import eventually
 
 SETTINGS = {"OAH_BREAKER_SECONDS": "1800"}
 KEYED_SESSION = {"key": "ticket-7", "agent": "shell"}
+REWOUND_SESSION = {"key": "ticket-8", "agent": "shell"}
+UPDATED_SESSION = {"key": "ticket-9", "agent": "shell"}
 _LEAD_PROMPT = "Lead the notes."
 _WAIT = Response(tool="mcp__oah__wait")
 _APPLY = Response(tool="mcp__oah__apply", arguments={"name": "notes"})
@@ -52,6 +54,26 @@ def write_keyed_session(api: Api) -> str:
     run = api.call("POST", "/v1/runs", {"session": KEYED_SESSION, "input": "echo first > ~/log"})
     api.finish(run["id"])
     return run["session_id"]
+
+
+def write_rewound_key(api: Api) -> dict[str, str]:
+    """Drop a key's failed second turn by a rewind, and complete a third. Return the runs and both sessions."""
+
+    def say(text: str, status: str) -> str:
+        return api.finish(api.create("/v1/runs", session=REWOUND_SESSION, input=text), status)
+
+    first = say("echo first > log", "completed")
+    dropped = say("echo dropped >> log; false", "failed")
+    former = api.call("GET", f"/v1/runs/{first}")["session_id"]
+    session = api.create(f"/v1/sessions/{former}/fork", rewind=True)
+    third = say("echo third >> log", "completed")
+    return {"former": former, "session": session, "first": first, "dropped": dropped, "third": third}
+
+
+def write_queued_update(api: Api) -> list[str]:
+    """Queue three runs while no worker is running. The second changes the session's settings."""
+    sessions = [UPDATED_SESSION | {"update": True, "env": {"STAGE": stage}} for stage in ("one", "two")]
+    return [api.create("/v1/runs", session=each, input="echo $STAGE") for each in (*sessions, UPDATED_SESSION)]
 
 
 def write_breaker(api: Api) -> dict[str, str]:

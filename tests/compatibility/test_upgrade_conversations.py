@@ -41,3 +41,25 @@ def test_lead_applies_the_rest_of_its_childs_change(upgraded):
         api.call("PUT", "/v1/secrets/NOTES_MODEL_URL", {"value": model.url})
         assert stored_conversations.run_lead(api, lead, "Apply the rest.") == "Both notes are applied."
     assert api.call("GET", f"/v1/sessions/{lead}/files/notes") == "first\nsecond\n"
+
+
+SINCE_0_9 = pytest.mark.parametrize("upgraded", list_cases("sqlite", "postgresql", since="0.9.0"), indirect=True)
+
+
+@SINCE_0_9
+def test_rewound_key_continues_without_its_dropped_turn_and_rewinds_again(upgraded):
+    def read_log():
+        run = api.call("POST", "/v1/runs", {"session": stored_conversations.REWOUND_SESSION, "input": "cat log"})
+        return run["session_id"], api.output(run["id"]).split()
+
+    api, manifest, _ = upgraded
+    stored = manifest["rewound"]
+    assert read_log() == (stored["session"], ["first", "third"])
+    again = api.create(f"/v1/sessions/{stored['session']}/fork", rewind=True, run_id=stored["first"])
+    assert read_log() == (again, ["first"])
+
+
+@SINCE_0_9
+def test_queued_update_applies_from_its_run_onwards(upgraded):
+    api, manifest, _ = upgraded
+    assert [api.output(run) for run in manifest["queued_update"]] == ["one", "two", "two"]

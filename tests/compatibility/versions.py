@@ -9,6 +9,7 @@ COMMITS = {
     "0.6.0": "b2475aa3",
     "0.7.0": "0fbb8368",
     "0.8.0": "6cb7ab56",
+    "0.9.0": "9507c8d2",
 }
 PREVIOUS = list(COMMITS)[-1]
 

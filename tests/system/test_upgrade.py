@@ -462,8 +462,7 @@ def test_updated_keyed_session_and_its_queued_runs_continue_after_a_rollback(rel
     with roll_back(site, release, short_tmp) as old:
         run = old.execute(prompt, session=KeyedSession("ticket-7"), timeout=180, check=True)
         assert run["session_id"] == first["session_id"]
-        # The release does not apply the settings that a queued run carries, and must not show them.
-        assert old.download_file(run["session_id"], "log") == b"start\n" + b"while-idle\n" * 3
+        assert old.download_file(run["session_id"], "log") == b"start\nwhile-idle\n" + b"while-busy\n" * 2
         assert "while-busy" not in json.dumps(old.run(pending["id"]))
 
 
