@@ -6,7 +6,9 @@ revision, and `server/discover` describes the server.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import base64
+import re
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,9 +16,9 @@ from oah.core.model.sessions.delegation import SERVER_NAME
 from oah.core.policy.delegation.conversations import Conversation
 from oah.core.policy.delegation.tools import CONVERSATION, Offer
 
-VERSION_HEADER = "mcp-protocol-version"
+_VERSION_HEADER = "mcp-protocol-version"
 _STATELESS = "2026-07-28"
-_WITH_HANDSHAKE = ("2025-11-25", "2025-06-18", "2025-03-26")
+_WITH_HANDSHAKE = ("2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05")
 VERSIONS = (_STATELESS, *_WITH_HANDSHAKE)
 _VERSION_KEY = "io.modelcontextprotocol/protocolVersion"
 _SERVER_KEY = "io.modelcontextprotocol/serverInfo"
@@ -90,9 +92,16 @@ def read_conversation(params: Mapping[str, Any]) -> Conversation:
 
 
 def choose_revision(
-    method: str, params: Mapping[str, Any], header: str | None, *, server_version: str
+    method: str, params: Mapping[str, Any], headers: Collection[tuple[str, str]], *, server_version: str
 ) -> Revision | Reply:
-    """Return a request's revision, or its refusal. A request that names none has the oldest one."""
+    """Return a request's revision, or its refusal. A request that names none has the oldest one.
+
+    `headers` are the request's headers, with their names in lower case.
+    """
+    if contradicting := _find_contradicting_header(method, params, headers):
+        message = f"the header {contradicting} contradicts the request's body"
+        return Reply({"error": {"code": _HEADER_MISMATCH, "message": message}}, 400)
+    header = next((value for name, value in headers if name == _VERSION_HEADER), None)
     if method == "initialize":  # It agrees on a revision itself.
         return Revision(is_stateless=False, server_version=server_version)
     meta = params.get("_meta")
@@ -106,3 +115,27 @@ def choose_revision(
         message = f"unsupported protocol version: expected one of {', '.join(VERSIONS)}"
         return Reply({"error": {"code": _UNSUPPORTED_VERSION, "message": message, "data": data}}, 400)
     return Revision(is_stateless=version == _STATELESS, server_version=server_version)
+
+
+def _find_contradicting_header(
+    method: str, params: Mapping[str, Any], headers: Collection[tuple[str, str]]
+) -> str | None:
+    """Return the name of a header that differs from the body. Gateways route and authorize requests by these headers.
+
+    A missing header is accepted, because clients of earlier revisions send none.
+    """
+    for name, value in headers:
+        if name == "mcp-method" and value != method:
+            return "Mcp-Method"
+        if name == "mcp-name" and method == "tools/call" and not _names_tool(value, params.get("name")):
+            return "Mcp-Name"
+    return None
+
+
+def _names_tool(header: str, tool: object) -> bool:
+    """Return whether a header has a tool's name, as plain text or in MCP's Base64 wrapper."""
+    wrapped = re.fullmatch(r"=\?base64\?(.*)\?=", header)
+    try:
+        return tool == (base64.b64decode(wrapped[1], validate=True).decode() if wrapped else header)
+    except ValueError:
+        return False

@@ -19,7 +19,7 @@ from oah.api.dependencies.holds import find_holder
 from oah.api.dependencies.mailbox_access import WorkspaceParam, resolve_caller_workspace
 from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.mcp import INVALID_PARAMS, VERSION_HEADER, Reply, choose_revision, read_conversation
+from oah.api.schemas.mcp import INVALID_PARAMS, Reply, choose_revision, read_conversation
 from oah.api.schemas.requests import PathId
 from oah.api.schemas.responses import json_response, page_response
 from oah.api.schemas.results import usage_document
@@ -80,15 +80,14 @@ async def serve_mcp(
 ) -> Response:
     """Serve the delegation tools over MCP. With an API key, every tool except `list` needs the `run` scope.
 
-    The server speaks the revisions from 2025-03-26 to 2026-07-28, and answers any other with 400.
+    The server speaks the revisions from 2024-11-05 to 2026-07-28, and answers any other with 400.
 
     With a run key, a call without a result gets 202 and `Retry-After`. The run's worker then repeats it with the same
     `Idempotency-Key`.
     """
     require_same_origin(request, state.context.auth)
     params = body.params or {}
-    header = request.headers.get(VERSION_HEADER)
-    revision = choose_revision(body.method, params, header, server_version=state.context.version)
+    revision = choose_revision(body.method, params, request.headers.items(), server_version=state.context.version)
     if isinstance(revision, Reply):
         return _respond(body, revision)
     if body.id is None:

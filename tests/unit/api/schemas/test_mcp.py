@@ -2,17 +2,19 @@
 
 import mcp_types
 import pytest
+from mcp.shared.inbound import encode_header_value
 
-from oah.api.schemas.mcp import VERSIONS, choose_revision
+from oah.api.schemas.mcp import VERSIONS, Revision, choose_revision
 from oah.core.policy.delegation.tools import OFFER_TO_KEY
 
 
 def choose(header, named=None, method="tools/list"):
     params = {} if named is None else {"_meta": {mcp_types.PROTOCOL_VERSION_META_KEY: named}}
-    return choose_revision(method, params, header, server_version="1")
+    headers = {} if header is None else {"mcp-protocol-version": header}
+    return choose_revision(method, params, headers.items(), server_version="1")
 
 
-@pytest.mark.parametrize("version", [None, *VERSIONS])
+@pytest.mark.parametrize("version", [None, "2024-11-05", *VERSIONS])
 def test_only_the_stateless_revision_has_result_types_and_discovery(version):
     revision = choose(version)
     is_stateless = version == "2026-07-28"
@@ -39,3 +41,28 @@ def test_unknown_or_contradictory_revision_is_refused(header, named, code):
 def test_handshake_agrees_on_a_revision_that_has_one(wanted, agreed):
     reply = choose(wanted, method="initialize").describe_server("initialize", {"protocolVersion": wanted}, OFFER_TO_KEY)
     assert reply.fields["result"]["protocolVersion"] == agreed
+
+
+@pytest.mark.parametrize("version", ["2025-11-25", "2026-07-28"])
+@pytest.mark.parametrize(
+    ("method", "name", "headers", "agrees"),
+    [
+        ("tools/call", "list", [], True),
+        ("tools/call", "list", [("mcp-method", "tools/call"), ("mcp-name", "list")], True),
+        ("tools/call", "größe", [("mcp-name", encode_header_value("größe"))], True),
+        ("tools/call", "list", [("mcp-name", "=?base64?bGlzdA==?=")], True),
+        ("tools/call", "list", [("mcp-name", "wait")], False),
+        ("tools/call", "list", [("mcp-name", "list"), ("mcp-name", "wait")], False),
+        ("tools/call", "list", [("mcp-name", "=?base64?list!?=")], False),
+        ("tools/call", None, [("mcp-name", "=?base64?ü?=")], False),
+        ("tools/call", "list", [("mcp-method", "tools/list")], False),
+        ("initialize", None, [("mcp-method", "ping")], False),
+        ("tools/list", None, [("mcp-name", "wait")], True),
+    ],
+)
+def test_routing_headers_may_be_missing_but_not_contradict_the_body(version, method, name, headers, agrees):
+    found = choose_revision(method, {"name": name}, [("mcp-protocol-version", version), *headers], server_version="1")
+    if agrees:
+        assert isinstance(found, Revision)
+    else:
+        assert (found.status, found.fields["error"]["code"]) == (400, mcp_types.HEADER_MISMATCH)
