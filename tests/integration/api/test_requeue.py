@@ -373,4 +373,4 @@ def test_requeue_reports_the_runs_of_closed_sessions(system, call):
     system.client().close_session(system.client().run(run)["session_id"])
     assert "0 would be requeued" in call("requeue", "--status", "failed", "--dry-run").stdout
     done = call("requeue", "--status", "failed", "--yes")
-    assert (done.exit_code, "1 of the 1 runs cannot be requeued" in done.stderr) == (1, True)
+    assert (done.exit_code, "1 of the 1 runs cannot be requeued" in done.stderr) == (0, True)

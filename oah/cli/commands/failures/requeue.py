@@ -80,7 +80,10 @@ def requeue(
     """Requeue finished runs by ID or by filter.
 
     Each run goes to the end of its session's queue with its retry and recovery counters reset. Runs of the same session
-    keep their order. Exits with 1 if any run could not be requeued. Pass - to read IDs from standard input.
+    keep their order. Pass - to read IDs from standard input.
+
+    With IDs, --wait or --direct, the command exits with 1 if any run could not be requeued. Otherwise it only starts
+    the requeue, and warns about the runs of closed sessions.
 
     On a private server, the command follows a single run, and exits with 1 unless it completes. Several runs continue
     in the background.
@@ -98,7 +101,7 @@ def requeue(
             _requeue_by_id(backend, run_ids, dry_run=dry_run, reason=reason, start=start, wait=wait, as_json=as_json)
         )
     found = backend.preview(filters)
-    closed = _warn_of_closed_sessions(found)
+    _warn_of_closed_sessions(found)
     if dry_run or found["total"] == 0:
         if as_json:
             emit_json(found)
@@ -110,22 +113,20 @@ def requeue(
     if not (yes or _confirm(found)):
         print_error("nothing was requeued")
         ctx.exit(Exit.FAILED)
-    status = backend.requeue_matching(filters, reason=reason, wait=wait, as_json=as_json)
-    ctx.exit(Exit.FAILED if closed else status)
+    ctx.exit(backend.requeue_matching(filters, reason=reason, wait=wait, as_json=as_json))
 
 
 def _count_closed(found: documents.RequeueResult) -> int:
     return sum(each.get("closed", 0) for each in found.get("causes", ()))
 
 
-def _warn_of_closed_sessions(found: documents.RequeueResult) -> int:
-    """Warn about the matching runs that a requeue would skip, and return their number."""
+def _warn_of_closed_sessions(found: documents.RequeueResult) -> None:
+    """Warn about the matching runs that a requeue would skip."""
     if closed := _count_closed(found):
         print_warning(
             f"{closed} of the {found['total']} runs cannot be requeued, because their sessions are closed. "
             "Reopen those with oah session reopen SESSION; --dry-run lists the runs"
         )
-    return closed
 
 
 def _validate_selection(
