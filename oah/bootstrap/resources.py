@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import warnings
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
@@ -164,8 +165,20 @@ def system_ids() -> Ids:
 
 def open_database(settings: Settings) -> Store:
     """Open only the store, for `--direct` commands."""
+    for warning in _list_database_warnings(settings):
+        warnings.warn(warning, RuntimeWarning, stacklevel=1)
     secure_data_dir(settings)
     return open_store(settings.database)
+
+
+def _list_database_warnings(settings: Settings) -> list[str]:
+    """Warn before a new SQLite file is created where a Procfile platform provides a database."""
+    file = settings.data_dir / "oah.db"
+    if settings.database_url is not None or not os.environ.get("DATABASE_URL") or os.path.exists(file):
+        return []
+    return [
+        f"using the new SQLite database {file}, although DATABASE_URL is set (hint: to use that, pass --platform-env)"
+    ]
 
 
 def open_broker(settings: Settings) -> Broker:
@@ -182,7 +195,8 @@ def prepare_process(settings: Settings, *, process: str) -> dict[str, str]:
     """Configure logging, secure the data directory and take the agents' secrets out of the environment."""
     configure(process=process, level=settings.log_level, form=settings.log_format)
     env_secrets = forget_secrets()
-    for warning in (*find_ignored(Settings).values(), *settings.limits.list_warnings()):
+    ignored = (*find_ignored(Settings).values(), *_list_database_warnings(settings))
+    for warning in (*ignored, *settings.limits.list_warnings()):
         log.warning("%s", warning)
     secure_data_dir(settings)
     return env_secrets

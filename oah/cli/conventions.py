@@ -63,9 +63,10 @@ def _add_global_options(command: click.Command, group: str | None) -> None:
     if isinstance(command, ServeCommand):
         options = [env_file_option(), platform_env_option()]
     elif "--env" in taken and group not in _ENV_FILE_GROUPS:
-        options = [_url_option()]  # Next to --env, --env-file would be mistaken for the agent's environment.
+        # Next to --env, the other two options would be mistaken for the agent's environment.
+        options = [_url_option()]
     else:
-        options = [_url_option(), env_file_option(hidden=True)]
+        options = [_url_option(), env_file_option(hidden=True), platform_env_option(hidden=True)]
     command.params += [option for option in options if taken.isdisjoint(option.opts)]
 
 

@@ -15,7 +15,7 @@ from oah import __version__
 from oah.cli.command_tree import LazyCommands
 from oah.cli.display.colour import choose_colour
 from oah.cli.errors import OneLineErrors
-from oah.cli.parsing.env_options import env_file_option
+from oah.cli.parsing.env_options import env_file_option, platform_env_option
 from oah.cli.parsing.near_misses import AdvisingGroup
 from oah.cli.server_access.connection import Connection
 from oah.runtime.gc_tuning import tune_gc_for_command
@@ -54,7 +54,7 @@ class Root(OneLineErrors, AdvisingGroup):
 @click.group(
     cls=Root,
     commands=LazyCommands(),
-    params=[env_file_option()],
+    params=[env_file_option(), platform_env_option()],
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.version_option(__version__, prog_name="oah")

@@ -46,6 +46,10 @@ _SCRIPT_REFUSALS = {
 _MISSING_SCRIPT_SUPPORT = re.compile(
     r"command called from script|not allowed from script|undeclared key|unknown command .(eval|script)", re.IGNORECASE
 )
+_UNTRUSTED_CERTIFICATE = re.compile(r"self.signed certificate|unable to get local issuer")
+_UNTRUSTED_CERTIFICATE_HINT = (
+    "add ?ssl_ca_certs=FILE to the URL to trust the certificate, or ?ssl_cert_reqs=none to skip its check"
+)
 
 
 class UnsupportedServer(foreign.ConnectionError):
@@ -107,7 +111,8 @@ def translate(error: Exception, *, address: str) -> OahError:
         return Unavailable(f"Redis at {address} did not answer in time", code="redis_timeout")
     if isinstance(error, foreign.ResponseError):
         return _translate_reply(error, address)
-    return Unavailable(f"Redis at {address} cannot be reached: {error}", code="redis_unreachable")
+    hint = _UNTRUSTED_CERTIFICATE_HINT if _UNTRUSTED_CERTIFICATE.search(str(error)) else None
+    return Unavailable(f"Redis at {address} cannot be reached: {error}", code="redis_unreachable", hint=hint)
 
 
 def _translate_reply(error: foreign.ResponseError, address: str) -> OahError:

@@ -43,6 +43,7 @@ from oah.cli.doctor.protection import check_protection
 from oah.cli.doctor.scaling import check_scaling, is_scaled_to_zero, omit_removed_pools
 from oah.cli.doctor.secrets import examine_secrets, examine_stored_secrets
 from oah.cli.doctor.servers import check_database_server, check_redis_server
+from oah.cli.doctor.shared_blobs import examine_shared_blobs
 from oah.cli.doctor.stuck import check_diagnosis
 from oah.cli.doctor.watches import examine_watches
 from oah.cli.doctor.work_health import check_connections, check_failing_pools, check_work_health
@@ -156,6 +157,7 @@ def examine_api(connection: Connection) -> list[Finding]:
         "scaling": scaling,
         "stuck": stuck,
         "files": lambda: examine_files(client),
+        "shared_blobs": lambda: examine_shared_blobs(client),
         "secrets": lambda: examine_secrets(client),
         "watch": lambda: examine_watches(client),
     }

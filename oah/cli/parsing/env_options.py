@@ -40,12 +40,13 @@ def env_file_option(*, hidden: bool = False) -> click.Option:
     )
 
 
-def platform_env_option() -> click.Option:
+def platform_env_option(*, hidden: bool = False) -> click.Option:
     """Create the `--platform-env` option."""
     return click.Option(
         ["--platform-env"],
         is_flag=True,
         expose_value=False,
+        hidden=hidden,
         callback=_load_platform_env,
         help="Use DATABASE_URL, REDIS_URL and, for the API, PORT on all interfaces, as Procfile platforms expect.",
     )

@@ -144,3 +144,25 @@ def test_settings_of_oah_up_apply_only_while_it_runs() -> None:
         assert (derived["broker"], derived["recovery_strategy"]) == ("embedded://", "requeue_running")
         assert values(OAH_REDIS_URL="redis://mine")["OAH_REDIS_URL"] == "redis://mine"
     assert values()["OAH_REDIS_URL"] == "memory://"
+
+
+@pytest.mark.parametrize("words", ["--platform-env db upgrade", "db upgrade --platform-env"])
+def test_any_command_can_use_the_platform_database(words, tmp_path):
+    env = {"DATABASE_URL": f"sqlite:///{tmp_path}/platform.db"}
+    result = CliRunner().invoke(oah, words, env=env, catch_exceptions=False)
+    assert (result.exit_code, result.stderr) == (0, "")
+    assert [path.name for path in tmp_path.rglob("*.db")] == ["platform.db"]
+
+
+@pytest.mark.parametrize(
+    ("env", "warnings"),
+    [
+        ({"DATABASE_URL": "postgres://user:hunter2@db/oah"}, [1, 0]),
+        ({"DATABASE_URL": "postgres://db/oah", "OAH_DATABASE_URL": "sqlite:///chosen.db"}, [0, 0]),
+        ({"DATABASE_URL": ""}, [0, 0]),
+    ],
+)
+def test_creating_a_database_beside_the_platforms_gives_a_warning(env, warnings):
+    errors = [CliRunner().invoke(oah, "db upgrade", env=env, catch_exceptions=False).stderr for _ in warnings]
+    assert [each.count("--platform-env") for each in errors] == warnings
+    assert "hunter2" not in errors[0]

@@ -185,6 +185,7 @@ HEALTHY = {
     "/v1/diagnosis": {"waiting": [], "silent": []},
     "/v1/problems": {"items": [], "next_cursor": None},
     "/v1/sessions": {"items": [], "next_cursor": None},
+    "/v1/runs": {"items": [], "next_cursor": None},
     "/v1/workspaces": {"items": [{"id": "default", "name": "default"}], "next_cursor": None},
     "/v1/secrets": {"items": [{"name": "TOKEN", "readable": True}], "next_cursor": None},
     "/v1/watches": {"items": [], "next_cursor": None},

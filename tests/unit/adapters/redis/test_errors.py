@@ -42,3 +42,17 @@ def test_cluster_errors_are_transient_after_parsing(reply: str) -> None:
     error = BaseParser.parse_error(reply)
     assert errors.get_error_code(error) == reply.split(maxsplit=1)[0]
     assert type(errors.translate(error, address="x")) is Unavailable
+
+
+@pytest.mark.parametrize(
+    ("reason", "has_hint"),
+    [
+        ("self-signed certificate", True),
+        ("self signed certificate in certificate chain", True),
+        ("unable to get local issuer certificate", True),
+        ("certificate has expired", False),
+    ],
+)
+def test_untrusted_certificate_gets_a_hint(reason, has_hint):
+    error = foreign.ConnectionError(f"[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed: {reason}")
+    assert ("ssl_ca_certs" in (errors.translate(error, address="x").hint or "")) == has_hint
