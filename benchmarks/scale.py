@@ -130,8 +130,8 @@ def _hold_behind_breaker(deployment: Deployment, count: int) -> None:
     for each in sessions:
         env.store.sessions.create_session(each)
     deployment.submit([each.id for each in sessions], count, "true")
-    for number, each in enumerate(sessions[:SMALL_FLEET]):
-        env.store.breakers.record_failure(failure_of(each, datetime.now(UTC), worker_id=f"simulated-{number}.0"))
+    for each in sessions[:SMALL_FLEET]:
+        env.store.breakers.record_failure(failure_of(each, datetime.now(UTC)))
     wait_until(lambda: env.query("SELECT count(*) FROM sessions WHERE held = 1")[0][0] >= count * 0.8)
 
 

@@ -1,20 +1,21 @@
-"""The work that a running worker leaves to its peers, because it keeps failing that work."""
+"""The work that a running worker leaves to its peers, because its breakers for that work are open."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from oah.core.model.dispatch.breaker import Avoidance
-from oah.core.model.dispatch.lane import Lane
-from oah.core.model.ids import WorkspaceId
+from oah.core.model.dispatch.breaker import ANY_SESSION, AvoidedRuns
 
 
 @dataclass(slots=True)
 class AvoidedWork:
-    """The lanes and workspaces whose runs this worker leaves to its peers, because it keeps failing them.
+    """The runs that each claim passes over. `WorkerBreakers` replaces `claims` every second."""
 
-    Written only by `Avoider`. `claims` goes into each claim, and `reports` into each heartbeat.
-    """
+    claims: tuple[AvoidedRuns, ...] = ()
 
-    claims: tuple[tuple[Lane, WorkspaceId], ...] = ()
-    reports: tuple[Avoidance, ...] = ()
+    def record_claim(self) -> None:
+        """Allow no further trial of any session, because the latest claim may have taken one."""
+        if any(each.trial == ANY_SESSION for each in self.claims):
+            self.claims = tuple(
+                replace(each, trial=None) if each.trial == ANY_SESSION else each for each in self.claims
+            )

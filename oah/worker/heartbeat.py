@@ -75,7 +75,6 @@ def send_heartbeat(
         session_loads=context.resources.loads(),
         withdrawn={**context.withdrawn, **withdrawn, **context.broken_profiles.withdrawn},
         faults={name: each.fault for name, each in context.broken_profiles.entries.items()},
-        avoidances=context.avoided.reports,
         embedded=context.embedded,
         waits=waits.within(LONG_WINDOW),
         waits_now=waits.within(SHORT_WINDOW),

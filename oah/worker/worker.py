@@ -57,13 +57,13 @@ from oah.worker.dispatch.notifier import Notifier
 from oah.worker.dispatch.settler import Settler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.dispatch_loop import DispatchLoop
-from oah.worker.execution.avoider import Avoider
 from oah.worker.execution.breakers import Breakers
 from oah.worker.execution.checkpoints import export_checkpoint_age
 from oah.worker.execution.executor import AttemptExecutor
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.execution.program_breaker import ProgramBreaker
 from oah.worker.execution.provider_access import ProviderAccess
+from oah.worker.execution.worker_breakers import WorkerBreakers
 from oah.worker.heartbeat import send_heartbeat
 from oah.worker.leases.loss_handler import LeaseLossHandler
 from oah.worker.leases.renewal import HealthMonitor, LeaseRenewer, LivenessMarker
@@ -225,14 +225,12 @@ class Worker(ThreadComponent):
         container = context.container
         self._guard = None if container is None else ContainerGuard(context, container, self.table, self._warm_agents)
         self._program_breaker = ProgramBreaker(context, on_change=self._on_profile_checked)
-        self._avoider = Avoider(
+        self._own_breakers = WorkerBreakers(
             context.worker_id,
             context.place,
             store=context.store.breakers,
             broker=context.broker,
-            clock=context.clock,
             avoided=context.avoided,
-            max_delay=context.rules.breaker_delay,
             on_change=self._on_profile_checked,
         )
         self._executor = AttemptExecutor(
@@ -247,7 +245,7 @@ class Worker(ThreadComponent):
             guard=self._guard,
             spares=self._spare_keeper,
             providers=self._providers,
-            breakers=Breakers(context, self._program_breaker, self._avoider),
+            breakers=Breakers(context, self._program_breaker, self._own_breakers),
             free_disk_space=self._evictor.free_disk_space_for_a_start,
             on_unsaved=self._unsaved.add,
             on_events=self._notifier.notify_events,
@@ -516,11 +514,11 @@ class Worker(ThreadComponent):
 
     def _review_faults(self) -> None:
         self._program_breaker()
-        self._avoider()
+        self._own_breakers()
 
     def _on_uncordon(self) -> None:
         self._program_breaker.request_check()
-        self._avoider.reset()
+        self._own_breakers.close_all()
 
     def _on_profile_checked(self) -> None:
         self.slot_scaler.shares.set_lanes((*self._context.served_lanes, *self._context.home_lanes))

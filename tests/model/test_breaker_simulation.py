@@ -1,4 +1,4 @@
-"""Play the same workloads with circuit breakers on and off, and compare the outcomes."""
+"""Play the same workloads with circuit breakers on and off, and compare the outcomes and the delays."""
 
 import itertools
 import random
@@ -12,11 +12,15 @@ import pytest
 from oah.adapters.embedded.memory import start_memory
 from oah.adapters.redis.factory import open_broker
 from oah.adapters.sql.store import open_store
-from oah.core.model.runs.error_owners import Owner, get_fault
+from oah.core.model.runs.error_owners import Owner, get_fault, list_codes
+from oah.core.policy.recovery.lost_runs import Strategy
 from tests.support.harnesses.outage_world import SLOTS, TICK, Job, Outage, OutageWorld, VirtualClock, Workload
 from tests.support.harnesses.store_driver import StoreDriver
 
 DELAY = 90
+DEFAULT_DELAY = 1800
+MAX_LAG = 180
+"""The seconds by which breakers may delay a run that would succeed."""
 ONE_WORKER = {"only": 4}
 BLIP = Outage(end=TICK)
 GENERAL_FAULTS = {
@@ -25,6 +29,9 @@ GENERAL_FAULTS = {
     "rate limit": ("provider_rate_limit",),
     "alternating": ("provider_unavailable", "provider_authentication"),
 }
+PEER = {"peer": 3}
+FLEETS = ("one worker", "free peer", "full peer", "newly full peer")
+STRATEGIES = (Strategy.REQUEUE_RUNNING, Strategy.FAIL)
 HOST_FAULTS = {"broken DNS": ("provider_unavailable",), "crashing program": ("agent_not_ready",)}
 
 
@@ -83,17 +90,84 @@ def vary_size(cases, *, default):
 
 @pytest.mark.parametrize("sessions", [None, 2])
 @pytest.mark.parametrize(("codes", "runs"), vary_size(GENERAL_FAULTS, default="alternating"))
-def test_general_fault_fails_three_runs_of_a_backlog(play, codes, runs, sessions):
+def test_general_fault_fails_at_most_three_runs_of_a_backlog(play, codes, runs, sessions):
     workload = Workload(jobs=backlog(runs, sessions=sessions, seconds=TICK), outages=[Outage(end=20, codes=codes)])
     results = play(workload)
-    assert (count_outside_failures(results.codes), results.blamed_workers) == (3, set())
+    assert count_outside_failures(results.codes) <= 3
+    assert not results.blamed_workers
 
 
 @pytest.mark.parametrize(("codes", "runs"), vary_size(HOST_FAULTS, default="broken DNS"))
-def test_broken_host_is_named_and_holds_no_run(play, codes, runs):
-    results = play(Workload(jobs=backlog(runs), outages=[Outage(codes=codes, worker="small")]))
-    assert (count_outside_failures(results.codes), results.blamed_workers) == (2, {"small"})
-    assert not any(results.held_seconds)
+@pytest.mark.parametrize("seconds", [12, pytest.param(120, marks=pytest.mark.release)])
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_broken_host_is_named_and_fails_few_runs(play, codes, runs, seconds, strategy):
+    jobs = backlog(runs if seconds < 60 else 24, seconds=seconds)
+    workload = Workload(jobs=jobs, outages=[Outage(codes=codes, worker="small")], strategy=strategy)
+    results = play(workload, DEFAULT_DELAY)
+    had_started = 2 * SLOTS["small"]  # Two slots need two rounds for three failures.
+    assert count_outside_failures(results.codes) <= (had_started + 5 if strategy is Strategy.FAIL else 3)
+    assert (results.blamed_workers, results.unexplained) == ({"small"}, set())
+
+
+def fill_peer(workload, *, since):
+    """Add a peer whose slots fill with endless runs, `since` seconds before the workload begins."""
+    endless = backlog(PEER["peer"], name="endless", seconds=10**6, is_background=True)
+    jobs = [replace(job, at=job.at + since) for job in workload.jobs]
+    outages = [replace(each, start=each.start + since, end=each.end + since) for each in workload.outages]
+    return replace(workload, jobs=jobs + endless, outages=outages, slots=PEER | workload.slots)
+
+
+def vary_fleet(workload, fleet):
+    if fleet == "one worker":
+        return replace(workload, slots=ONE_WORKER)
+    if fleet == "free peer":
+        return workload
+    return fill_peer(replace(workload, slots=ONE_WORKER), since=10 if fleet == "newly full peer" else 70)
+
+
+def in_release(*values):
+    return pytest.param(*values, marks=pytest.mark.release)
+
+
+def list_batches():
+    """Yield a batch of 16 for each error code and fleet, and some of 100. The slow suite has three of them."""
+    quick = {("provider_error", "one worker"), ("provider_unavailable", "full peer"), ("agent_not_ready", "free peer")}
+    others = ("provider_error", "provider_context_too_long", "repository_failed", "setup_failed", "agent_not_ready")
+    for case in itertools.product([*list_codes(lambda fault: fault.circuit), *others], FLEETS):
+        yield (pytest.param if case in quick else in_release)(*case, 16, 3, 20)
+    for code, fleet, pause in itertools.product(("provider_rate_limit", "agent_not_ready"), FLEETS, (TICK, 300)):
+        yield in_release(code, fleet, 100, 12, pause)
+
+
+@pytest.mark.parametrize(("defect", "fleet", "bad", "healthy", "pause"), list(list_batches()))
+def test_healthy_runs_get_past_a_batch_that_always_fails(play, defect, fleet, bad, healthy, pause):
+    jobs = backlog(healthy, name="healthy", at=pause) + backlog(bad, name="bad", defect=defect, is_background=True)
+    workload = vary_fleet(Workload(jobs=jobs, outages=[], has_repository=defect.startswith("repository_")), fleet)
+    on, off = play(workload, DEFAULT_DELAY), play(workload, 0)
+    assert on.codes[:healthy] == [None] * healthy
+    assert max(on.starts[each] - off.starts[each] for each in range(healthy)) <= MAX_LAG
+    assert not on.unexplained
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+@pytest.mark.parametrize(
+    ("fleet", "runs", "duration"), [("full peer", 16, 100), *(in_release(each, 100, 600) for each in FLEETS)]
+)
+def test_rejected_key_is_named_and_its_backlog_follows_the_cure(play, fleet, runs, duration, strategy):
+    outage = Outage(end=duration, codes=("provider_authentication",))
+    workload = vary_fleet(Workload(jobs=backlog(runs, seconds=TICK), outages=[outage], strategy=strategy), fleet)
+    results = play(workload, DEFAULT_DELAY)
+    had_started = sum(slots for name, slots in workload.slots.items() if name not in PEER)
+    assert count_outside_failures(results.codes) <= (had_started + 5 if strategy is Strategy.FAIL else 3)
+    assert ("rejected_key", "model-key") in results.problems
+    assert (results.unexplained, results.blamed_workers) == (set(), set())
+    if strategy is not Strategy.FAIL:
+        assert count_longest_wait(results, since=workload.outages[0].end) <= MAX_LAG
+
+
+def count_longest_wait(results, *, since):
+    """Return the longest time after second `since` for which one run was passed over beside a free slot."""
+    return TICK * max(sum(second >= since for second in each) for each in results.passed_over)
 
 
 def mix_workload(seed):
@@ -124,6 +198,7 @@ def test_no_run_fails_because_it_was_held(play, seed):
         if code is not None and get_fault(code).owner is Owner.TASK:
             assert job.fails_itself or job.deadline, job
     assert count_outside_failures(on.codes) <= len(workload.outages) * 5
+    assert count_longest_wait(on, since=workload.outages[-1].end) <= MAX_LAG
     assert on.blamed_workers <= {outage.worker for outage in workload.outages}
     # A run that a breaker has saved from one fault may be among the three that reveal the next.
     assert count_outside_failures(on.codes) <= max(count_outside_failures(off.codes), len(workload.outages) * 3)

@@ -516,12 +516,16 @@ def test_runs_that_breakers_hold_complete_after_a_rollback(release, short_tmp):
         fleet.wait_ready(within=180)
         held = list_held()
         assert set(held.values()) == {*PROVIDER_FAULTS, "repository_unreachable"}
-        assert set(held.values()) <= {each["cause"] for each in fleet.client.problems()}
+        causes = [each["cause"] for each in fleet.client.problems() if "circuit breaker" in each["summary"]]
+        assert sorted(causes) == sorted(set(held.values()))
+        # The worker has failed all those runs too. The release ignores its breaker, and forgets it after 15 minutes.
+        database = RawDatabase(fleet.plan.env["OAH_DATABASE_URL"])
+        [(own,)] = database.query("SELECT id FROM breakers WHERE json_extract(circuit, '$.worker_id') IS NOT NULL")
+        database.query("UPDATE breakers SET failed_at = failed_at - 900000000 WHERE id = ?", own)
         shutil.rmtree(outages)
         fleet.restart("controller")
         fleet.restart("worker-1")
         assert {fleet.client.wait(run, timeout=300)["status"] for run in held} == {"completed"}
-        database = RawDatabase(fleet.plan.env["OAH_DATABASE_URL"])
         eventually(lambda: not database.query("SELECT id FROM breakers"), description="the breakers to close")
 
 

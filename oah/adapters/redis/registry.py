@@ -13,7 +13,7 @@ from oah.adapters.redis.codec import as_ms, maybe_from_ms
 from oah.adapters.redis.connection import RedisConnection, ScriptCall
 from oah.adapters.redis.recent_reports import RecentReports
 from oah.adapters.redis.scripts import Value
-from oah.core.model.dispatch.breaker import Avoidance, WorkerFault
+from oah.core.model.dispatch.breaker import WorkerFault
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.capacity import Crowding, Limit, Room
 from oah.core.model.fleet.cordon import Cordon
@@ -173,7 +173,6 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "use": worker.use,
         **({} if worker.pools is None else {"pools": list(worker.pools)}),
         "faults": {name: asdict(each) | {"since": each.since.isoformat()} for name, each in worker.faults.items()},
-        "avoidances": [asdict(each) | {"since": each.since.isoformat()} for each in worker.avoidances],
         "protection": None if worker.protection is None else asdict(worker.protection),
         **({} if worker.cordon is None else {"cordon": _encode_cordon(worker.cordon)}),
     }
@@ -230,7 +229,6 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         use=next((each for each in WorkerUse if each == data.get("use")), None),
         pools=tuple(map(str, data["pools"])) if "pools" in data else None,
         faults={str(profile): _decode_fault(each) for profile, each in data.get("faults", {}).items()},
-        avoidances=tuple(map(_decode_avoidance, data.get("avoidances", ()))),
         protection=_decode_protection(data.get("protection")),
     )
 
@@ -245,18 +243,6 @@ def _decode_limits(document: dict[str, Any]) -> dict[str, Room]:
 
 def _decode_crowding(waiting: dict[str, Any], limits: dict[str, Any]) -> Crowding:
     return Crowding({WorkspaceId(name): int(count) for name, count in waiting.items()}, _decode_limits(limits))
-
-
-def _decode_avoidance(document: dict[str, Any]) -> Avoidance:
-    return Avoidance(
-        workspace_id=WorkspaceId(str(document["workspace_id"])),
-        workspace=str(document["workspace"]),
-        profile=str(document["profile"]),
-        code=str(document["code"]),
-        since=datetime.fromisoformat(document["since"]),
-        runs=int(document["runs"]),
-        is_confirmed=document["is_confirmed"] is True,
-    )
 
 
 def _decode_fault(document: dict[str, Any]) -> WorkerFault:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
 
+from oah.core.model.dispatch.breaker import AvoidedRuns
 from oah.core.model.dispatch.group import Group
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
@@ -92,8 +93,8 @@ class ClaimRequest:
     """Whether the worker can accept a suspect session, whose next run may crash it. It holds at most one."""
     resumes_only: bool = False
     """Among the worker's parked sessions, claim only those with pending work in class `resume`."""
-    avoided: tuple[tuple[Lane, WorkspaceId], ...] = ()
-    """The workspaces whose ready sessions the worker leaves to its peers, each with the lane in which it does so."""
+    avoided: tuple[AvoidedRuns, ...] = ()
+    """The ready sessions that the worker leaves to its peers. A claim takes at most one trial of each."""
     barred: tuple[tuple[WorkspaceId, ReadyClass], ...] = ()
     """The classes in which a workspace gets no new run, in any lane. A parked session can still resume."""
 

@@ -44,7 +44,7 @@ def list_problems(
     )
     workers = state.workers if workspace_id is None else ()
     list_failure_times = partial(store.problems.list_failure_times, workspace_id)
-    breakers = [each for each in facts.breakers if each.is_problem]
+    breakers = [each for each in facts.breakers if each.is_problem(workers)]
     found = [
         *_find_outages(state),
         *(policy.describe_breaker(each, facts.now) for each in breakers),

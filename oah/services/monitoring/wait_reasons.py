@@ -131,6 +131,7 @@ def _explain_waits(runs: Mapping[RunId, WaitDetails], at: DispatchState) -> dict
             new_workers=facts.new_workers,
             holds=facts.holds,
             breaker=facts.breaker,
+            worker_breakers=facts.worker_breakers,
             before=facts.before,
             pause=facts.pause,
             over_budget_until=facts.over_budget_until,

@@ -300,6 +300,7 @@ class Claimer:
         stale_after = DUE_PROMOTION_STALE_AFTER if due_in == timedelta(0) else PROMOTION_STALE_AFTER
         self.tick_stale = reply.tick_age is None or reply.tick_age > stale_after
         if owned:
+            self._context.avoided.record_claim()
             self.starter(owned, in_flight.first_sent)
             self._balancer.mark_changed()
         if not self._more:

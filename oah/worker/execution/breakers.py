@@ -8,19 +8,19 @@ from enum import Enum, auto
 
 from oah.core.model.dispatch.breaker import Circuit, CircuitKind, Failure
 from oah.core.model.providers.provider_rules import ProviderRules
-from oah.core.model.runs.error_owners import Need, Owner, get_fault
+from oah.core.model.runs.error_owners import Fault, Need, Owner, get_fault
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.model.runs.turn import Continue, Prompt, Turn
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.home import HomeMode
 from oah.core.policy.dispatch.breaker import Withdrawal, may_move
-from oah.core.policy.dispatch.circuits import find_provider_circuit, find_repository_circuit
+from oah.core.policy.dispatch.circuits import find_provider_circuit, find_repository_circuit, find_worker_circuit
 from oah.errors import OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.types import StartedRun
 from oah.worker.context import WorkerContext
-from oah.worker.execution.avoider import Avoider
 from oah.worker.execution.program_breaker import ProgramBreaker
+from oah.worker.execution.worker_breakers import WorkerBreakers
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ class Breakers:
 
     context: WorkerContext
     programs: ProgramBreaker
-    avoider: Avoider
+    own: WorkerBreakers
 
     def report(self, started: StartedRun, outcome: Outcome, reach: Reach) -> bool:
         """Count an attempt's outcome, and return whether its run goes back to the queue instead of failing.
@@ -70,10 +70,7 @@ class Breakers:
         error = outcome.error if outcome.status is RunStatus.FAILED else None
         try:
             self._record_success(started, outcome, reach)
-            if error is None or not _may_be_hosts_fault(error, reach):
-                return error is not None and self._record_failure(started, error, reach)
-            is_moved = self._blame_worker(started, error, reach)
-            return self._record_failure(started, error, reach) if is_moved is None else is_moved
+            return error is not None and self._record_failure(started, error, reach)
         except OahError as problem:
             log.warning("run %s: cannot update the circuit breakers: %s", started.run.id, problem)
             return False
@@ -86,28 +83,6 @@ class Breakers:
             except OahError as problem:
                 log.warning("run %s: cannot end its preference for this host: %s", started.run.id, problem)
 
-    def _blame_worker(self, started: StartedRun, error: RunError, reach: Reach) -> bool | None:
-        """Check whether a failure may be this worker's fault, so that its peers should take over such work.
-
-        Returns None if they do not take it over. Otherwise returns whether this run moves to a peer.
-        """
-        if get_fault(error.code).needs:
-            withdrawal = self.programs.examine(started.session.lane.profile, error)
-            if withdrawal is not Withdrawal.NONE:
-                return reach is Reach.NO_INPUT and self._move(started, withdrawal)
-        if reach is Reach.UNKNOWN or self.context.use is not None:  # A single-use worker has no streak.
-            return None
-        kind = get_fault(error.code).circuit
-        if kind is None and get_fault(error.code).owner is not Owner.WORKER:
-            return None
-        circuit = None if kind is None else self._find_circuit(started.session, kind)
-        return self.avoider.add_failure(
-            started,
-            error.code,
-            circuit.id if circuit else None,
-            lambda withdrawal: self._is_repeatable(started, reach) and self._move(started, withdrawal),
-        )
-
     def _move(self, started: StartedRun, withdrawal: Withdrawal) -> bool:
         store = self.context.store
         home = store.sessions.get_session(started.session.id, None).home
@@ -119,37 +94,59 @@ class Breakers:
         return may_move(started.run, earlier, withdrawal, is_pinned=is_pinned, is_single_use=is_single_use)
 
     def _record_success(self, started: StartedRun, outcome: Outcome, reach: Reach) -> None:
-        if reach is Reach.MODEL or outcome.status is RunStatus.COMPLETED or _is_tasks_failure(outcome):
-            self.avoider.add_success(started)
-        circuits = []
-        if reach is Reach.MODEL and not (
-            outcome.error and get_fault(outcome.error.code).circuit is CircuitKind.PROVIDER
-        ):
+        fault = get_fault(outcome.error.code) if outcome.error else None
+        is_completed = outcome.status is RunStatus.COMPLETED
+        is_tasks_failure = outcome.status is RunStatus.FAILED and fault and fault.owner is Owner.TASK
+        circuits: list[Circuit | None] = []
+        if reach is Reach.MODEL or is_completed or is_tasks_failure:
+            circuits.append(find_worker_circuit(started.session, self.context.worker_id))
+        if reach is Reach.MODEL and not (fault and fault.circuit is CircuitKind.PROVIDER):
             circuits.append(self._find_circuit(started.session, CircuitKind.PROVIDER))
-        if outcome.status is RunStatus.COMPLETED:
+        if is_completed:
             circuits.append(self._find_circuit(started.session, CircuitKind.REPOSITORY))
-        if any(circuits) and started.run.started_at is not None:
+        if circuits and started.run.started_at is not None:
             self.context.store.breakers.record_success(list(filter(None, circuits)), started.run.started_at)
 
     def _record_failure(self, started: StartedRun, error: RunError, reach: Reach) -> bool:
-        kind = get_fault(error.code).circuit
-        circuit = None if kind is None else self._find_circuit(started.session, kind)
-        if circuit is None or started.run.started_at is None:
-            return False
-        follows_work = kind is CircuitKind.REPOSITORY and reach is not Reach.NO_INPUT
-        if kind is CircuitKind.REPOSITORY and not follows_work:  # A clone does not use the token for the forge's API.
-            circuit = replace(circuit, secrets=circuit.secrets[:1])
-        failure = Failure(
+        """Count a failure against this worker if a broken host would explain it, and against the system that it names.
+
+        That system is spared once a peer has done better.
+        """
+        fault = get_fault(error.code)
+        if fault.needs and reach is not Reach.MODEL:
+            withdrawal = self.programs.examine(started.session.lane.profile, error)
+            if withdrawal is not Withdrawal.NONE:
+                return reach is Reach.NO_INPUT and self._move(started, withdrawal)
+        dependency = fault.circuit and self._find_circuit(started.session, fault.circuit)
+        if dependency and fault.circuit is CircuitKind.REPOSITORY and reach is Reach.NO_INPUT:
+            dependency = replace(dependency, secrets=dependency.secrets[:1])  # A clone uses no token for the API.
+        is_moved = is_outdone = False
+        if _may_be_hosts_fault(fault, reach) and self.context.use is None:  # A single-use worker has no history.
+            circuit = find_worker_circuit(started.session, self.context.worker_id)
+            circuit = replace(circuit, secrets=dependency.secrets) if dependency else circuit
+            failure = self._describe_failure(started, circuit, error, reach)
+            has_limit = bool(started.run.deadline_at or started.run.parent_run_id)
+            withdrawal, is_outdone = self.own.add_failure(failure, has_limit=has_limit)
+            is_moved = withdrawal is not Withdrawal.NONE and failure.is_repeatable and self._move(started, withdrawal)
+        if not dependency or is_outdone:
+            return is_moved
+        return (
+            self.context.store.breakers.record_failure(self._describe_failure(started, dependency, error, reach))
+            or is_moved
+        )
+
+    def _describe_failure(self, started: StartedRun, circuit: Circuit, error: RunError, reach: Reach) -> Failure:
+        assert started.run.started_at is not None
+        return Failure(
             circuit=circuit,
             session_id=started.session.id,
-            worker_id=self.context.worker_id,
+            run_id=started.run.id,
             code=error.code,
             started_at=started.run.started_at,
             is_repeatable=self._is_repeatable(started, reach),
-            follows_work=follows_work,
+            follows_work=circuit.kind is CircuitKind.REPOSITORY and reach is not Reach.NO_INPUT,
             max_delay=self.context.rules.breaker_delay,
         )
-        return self.context.store.breakers.record_failure(failure)
 
     def _is_repeatable(self, started: StartedRun, reach: Reach) -> bool:
         """Return whether an attempt had no effect. Under the recovery strategy `fail`, no agent gets an input twice."""
@@ -165,16 +162,8 @@ class Breakers:
         return find_provider_circuit(session, profile.provider or ProviderRules()) if profile.has_model else None
 
 
-def _may_be_hosts_fault(error: RunError, reach: Reach) -> bool:
+def _may_be_hosts_fault(fault: Fault, reach: Reach) -> bool:
     """Return whether a failure precedes the task's work, so that a broken host would explain it."""
-    fault = get_fault(error.code)
-    if reach is Reach.MODEL:
-        return False
-    is_start_failure = reach is Reach.NO_INPUT and fault.owner is Owner.WORKER
-    return is_start_failure or fault.needs is not None or fault.circuit is not None
-
-
-def _is_tasks_failure(outcome: Outcome) -> bool:
-    """Return whether the task has run and failed by itself, which shows that the worker can start it."""
-    is_failed = outcome.status is RunStatus.FAILED
-    return is_failed and outcome.error is not None and get_fault(outcome.error.code).owner is Owner.TASK
+    if reach is Reach.NO_INPUT:
+        return fault.circuit is not None or fault.owner is Owner.WORKER
+    return reach is Reach.NO_RESPONSE and fault.circuit is not None

@@ -11,14 +11,14 @@ from dataclasses import replace
 from oah.core.model.dispatch.breaker import WorkerFault
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.runs.run import RunError
-from oah.core.policy.dispatch.breaker import FIRST_INTERVAL, Withdrawal, choose_withdrawal
+from oah.core.policy.dispatch.breaker import CHECK_INTERVAL, Withdrawal, choose_withdrawal
 from oah.errors import Unavailable
 from oah.worker.broken_profiles import BrokenProfile
 from oah.worker.context import WorkerContext
 
 log = logging.getLogger(__name__)
 
-_CHECK_SECONDS = FIRST_INTERVAL.total_seconds()
+_CHECK_SECONDS = CHECK_INTERVAL.total_seconds()
 
 
 class ProgramBreaker:

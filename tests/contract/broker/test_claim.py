@@ -9,6 +9,7 @@ from datetime import timedelta
 
 import pytest
 
+from oah.core.model.dispatch.breaker import ANY_SESSION, AvoidedRuns
 from oah.core.model.dispatch.group import group_for_workspace
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
@@ -434,9 +435,20 @@ def test_restored_parked_session_can_resume(broker_driver: BrokerDriver) -> None
 def test_claim_leaves_an_avoided_workspace_to_other_workers(broker_driver: BrokerDriver) -> None:
     for session, workspace in (("s1", "a"), ("s2", "b"), ("s3", "c")):
         broker_driver.enqueue_run(session, ws=workspace)
-    reply = broker_driver.claim(want=5, avoided=((LANE, "a"), (Lane("gpu", "shell"), "b")))
+    reply = broker_driver.claim(want=5, avoided=(AvoidedRuns(LANE, "a"), AvoidedRuns(Lane("gpu", "shell"), "b")))
     assert ([each.session_id for each in reply.sessions], reply.more_left) == (["s2", "s3"], False)
     assert [each.session_id for each in broker_driver.claim(W2, want=5).sessions] == ["s1"]
+
+
+@pytest.mark.parametrize(("trial", "taken"), [("s2", ["s2"]), (ANY_SESSION, ["s1"]), ("gone", [])])
+def test_claim_takes_only_the_trial_of_an_avoided_workspace(broker_driver: BrokerDriver, trial, taken) -> None:
+    sessions = ["s1", "s2", "s3"]
+    for session in sessions:
+        broker_driver.enqueue_run(session, ws="a")
+    reply = broker_driver.claim(want=5, avoided=(AvoidedRuns(LANE, "a", trial),))
+    assert ([each.session_id for each in reply.sessions], reply.more_left) == (taken, False)
+    rest = [each.session_id for each in broker_driver.claim(W2, want=5).sessions]
+    assert rest == [each for each in sessions if each not in taken]
 
 
 def test_claim_passes_over_a_workspace_only_in_its_barred_classes(broker_driver: BrokerDriver) -> None:

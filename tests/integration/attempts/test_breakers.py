@@ -56,7 +56,7 @@ def invoke(site, command, text=None):
 
 
 def start_trial(site):
-    RawDatabase(site.database_url).query("UPDATE breakers SET next_trial_at = since")
+    RawDatabase(site.database_url).query("UPDATE breakers SET next_trial_at = since WHERE next_trial_at IS NOT NULL")
     advance(site)
 
 
@@ -94,11 +94,31 @@ def test_rejected_key_holds_only_its_workspace_until_the_secret_changes(site, ca
     assert [each["kind"] for each in find_problems(site.client)] == ["rejected_key"]
     assert invoke(site, cure, "good-dummy-key").exit_code == 0
     advance(site)
-    assert site.result(held[0])["status"] == "completed"
+    assert site.result(held[-1])["status"] == "completed"
     advance(site)
     assert [site.result(run)["status"] for run in held] == ["completed"] * 3
-    assert [turn.request.run_id for turn in site.agent.turns[-3:]] == held
+    assert [turn.request.run_id for turn in site.agent.turns[-3:]] == [held[-1], *held[:-1]]
     assert find_problems(site.client) == []
+
+
+@pytest.mark.parametrize("strategy", ["requeue_running", "fail"])
+@pytest.mark.parametrize("backlog", [8, pytest.param(100, marks=pytest.mark.release)])
+def test_rejected_key_is_named_and_cured_beside_a_full_peer(site, backlog, strategy):
+    site.agent.will(hold)
+    site.start_worker(settings=ONE_SLOT)
+    queue(site, 1)
+    eventually(lambda: site.agent.held)
+    RawDatabase(site.database_url).query("UPDATE runs SET started_at = started_at - 3600000000")
+    eventually(lambda: [each.busy for each in site.resources.broker.list_recent_workers()] == [1])
+    site.client.set_secret("model-key", "bad-dummy-key")
+    site.agent.default = check_key
+    runs = queue(site, backlog, {"recovery": {"strategy": strategy}}, env=KEY)
+    site.start_worker(settings=ONE_SLOT)
+    held = await_held(site, runs)
+    assert held == runs[3:]
+    assert [(each["kind"], each["culprit"]) for each in find_problems(site.client)] == [("rejected_key", "model-key")]
+    site.client.set_secret("model-key", "good-dummy-key")
+    eventually(lambda: advance(site) or {site.status(run) for run in held} == {"completed"}, within=120, every=0.3)
 
 
 def test_pause_keeps_the_breaker_its_backlog_and_its_running_trial(site):
@@ -114,8 +134,8 @@ def test_pause_keeps_the_breaker_its_backlog_and_its_running_trial(site):
     held = await_held(site, runs)
     site.agent.will(pause_and_fail)
     start_trial(site)
-    eventually(lambda: len(site.agent.turns) == 4 and site.status(held[0]) not in ("running", "waiting_tool"))
-    assert site.status(held[0]) == "queued"
+    eventually(lambda: len(site.agent.turns) == 4 and site.status(held[-1]) not in ("running", "waiting_tool"))
+    assert site.status(held[-1]) == "queued"
 
     site.client.set_secret("model-key", "other-bad-dummy-key")
     RawDatabase(site.database_url).query("UPDATE breakers SET failed_at = failed_at - max_delay_us")
@@ -146,7 +166,7 @@ def test_failed_trial_returns_only_if_its_input_may_be_repeated(site, options, a
     site.agent.default = REJECTED
     runs = queue(site, 6, options)
     site.start_worker(settings=ONE_SLOT)
-    trial, *rest = await_held(site, runs)
+    *rest, trial = await_held(site, runs)
     site.agent.will(action)
     start_trial(site)
     await_held(site, [trial])
@@ -162,7 +182,7 @@ def test_first_tool_call_of_a_long_trial_closes_the_breaker(site):
     site.agent.default = failure("provider_unavailable")
     runs = queue(site, 5)
     site.start_worker(settings=ONE_SLOT)
-    trial, other = await_held(site, runs)
+    other, trial = await_held(site, runs)
     assert find_problems(site.client)[0]["kind"] == "provider_outage"
     site.agent.default = []
     site.agent.will(["true", hold])
@@ -178,7 +198,7 @@ def test_first_tool_call_of_a_long_trial_closes_the_breaker(site):
     ("message", "kind"),
     [
         ("Permission denied (publickey).", "repository_credential"),
-        ("ssh: connect to host git.example port 22: Connection refused", "repository_outage"),
+        ("Host key verification failed.", "repository_outage"),
     ],
 )
 @pytest.mark.parametrize("backlog", [5, pytest.param(100, marks=pytest.mark.release)])
@@ -194,9 +214,9 @@ def test_refused_clones_wait_for_a_successful_trial(site, message, kind, backlog
     assert await_held(site, held) == runs[3:]
     ssh.write_text(working)
     start_trial(site)
-    assert site.result(held[1])["status"] == "completed"
+    assert site.result(held[-2])["status"] == "completed"
     advance(site)
-    assert site.result(held[0])["status"] == "completed"
+    assert site.result(held[-1])["status"] == "completed"
 
 
 @pytest.mark.parametrize(
@@ -282,7 +302,7 @@ def test_sessions_with_bad_settings_do_not_withdraw_a_worker(site):
     eventually(lambda: worker.context.avoided.claims)
     peer.broker.on()
     assert {site.result(run)["code"] for run in runs} == {"program_not_found"}
-    eventually(lambda: not worker.context.avoided.claims and not worker.context.avoided.reports)
+    assert "broken_worker" not in [each["kind"] for each in find_problems(site.client)]
     assert not site.client.worker(worker.id)["withdrawn"]
 
 
@@ -293,26 +313,27 @@ def test_worker_that_alone_fails_a_workspace_leaves_it_to_a_peer_and_is_named(si
     program.default = failure(code)
     runs = queue(site, 8)
     eventually(lambda: worker.context.avoided.claims)
-    assert find_problems(site.client) == []
+    assert "broken_worker" not in [each["kind"] for each in find_problems(site.client)]
 
     program.default = []
     site.client.create_workspace("shop")
     assert site.result(queue(site, 1, workspace="shop")[0])["status"] == "completed"
     program.default = failure(code)
     peer.broker.on()
+    eventually(lambda: advance(site) or all(site.status(run) in ENDED for run in runs), within=30)
     assert [site.result(run)["code"] for run in runs] == [code] * 2 + [None] * 6
 
     peer.broker.broken |= {"claim", "wait"}
-    eventually(lambda: worker.skip(30) or not worker.context.avoided.claims, every=0.5)
-    eventually(lambda: queue(site, 1) and worker.context.avoided.claims, every=0.5)
-    [problem] = eventually(lambda: find_problems(site.client))
+    waiting = queue(site, 3)
+    [problem] = eventually(lambda: start_trial(site) or find_problems(site.client), every=0.5)
     assert (problem["kind"], problem["culprit"], problem["cause"]) == ("broken_worker", worker.context.name, code)
 
     program.default = []
     cure, requeue = problem["commands"]
     assert json.loads(invoke(site, f"{requeue} --dry-run --json").stdout)["total"] >= 2
     assert invoke(site, cure).exit_code == 0
-    eventually(lambda: not worker.context.avoided.reports)
+    assert {site.result(run)["status"] for run in waiting} == {"completed"}
+    assert find_problems(site.client) == []
 
 
 def test_broken_single_use_worker_is_spent_and_its_run_moves(site):

@@ -7,7 +7,8 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.sessions.session import Session, SessionState
-from oah.core.policy.dispatch.circuits import find_provider_circuit
+from oah.core.policy.dispatch.breaker import add_failure
+from oah.core.policy.dispatch.circuits import find_provider_circuit, find_worker_circuit
 from tests.support.samples.run_values import at
 
 LANE = Lane("default", "coder")
@@ -22,9 +23,20 @@ def session_value(name="s", **fields):
 
 def failure_of(session, started_at, **fields):
     defaults = {"code": "provider_authentication", "is_repeatable": True, "follows_work": False, "max_delay": DELAY}
-    defaults["worker_id"] = "w.1"
-    circuit = find_provider_circuit(session, RULES)
-    return Failure(circuit=circuit, session_id=session.id, started_at=started_at, **defaults | fields)
+    defaults |= {"run_id": f"run_{session.id}", "circuit": find_provider_circuit(session, RULES)}
+    return Failure(session_id=session.id, started_at=started_at, **defaults | fields)
+
+
+def worker_failure(name, started_at, worker="w.1", **fields):
+    session = session_value(name, **fields)
+    return failure_of(session, started_at, circuit=find_worker_circuit(session, worker), code="agent_not_ready")
+
+
+def open_worker_breaker():
+    breaker = None
+    for name in "abc":
+        breaker = add_failure(breaker, worker_failure(name, at(0)), at(0))
+    return breaker
 
 
 def worker_value(name="peer", **fields):

@@ -8,10 +8,10 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, delete, exists, or_, select, text, union_all
+from sqlalchemy import ColumnElement, Connection, bindparam, delete, exists, func, or_, select, text, union_all
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
-from oah.adapters.sql.breakers.comparison import read_comparison
+from oah.adapters.sql.breakers.comparison import is_in_lane, read_comparison
 from oah.adapters.sql.breakers.holds import (
     apply_breakers,
     describe_candidate,
@@ -37,20 +37,27 @@ from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.access import bound_secrets, secrets
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers
-from oah.adapters.sql.schema.runs import ACTIVE, ELIGIBLE, run_steps, runs, sessions
+from oah.adapters.sql.schema.runs import ACTIVE, ELIGIBLE, run_steps, runs, session_owners, sessions
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, Failure
-from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.step import StepKind
 from oah.core.model.sessions.session import HoldReason
 from oah.core.policy.dispatch import breaker as policy
-from oah.core.policy.dispatch.avoidance import Comparison, Streak
 from oah.core.policy.dispatch.circuits import covers_session
+from oah.core.policy.dispatch.worker_breaker import Comparison, find_comparable_start
 from oah.errors import NotFound
 
 log = logging.getLogger(__name__)
 
 _ACTOR = "system"
-_FIND_BREAKERS = Statement(select(breakers.c.id).where(is_among(breakers.c.id, "ids")))
+_FIND_AFFECTED = Statement(
+    select(breakers.c.id).where(
+        breakers.c.failures > 0,
+        is_among(breakers.c.id, "ids") | (IS_OPEN & (breakers.c.workspace_id == bindparam("workspace"))),
+    )
+)
+_STEP = run_steps.c
+_HAS_TOOL_CALL = exists().where(_STEP.run_id == runs.c.id, _STEP.attempt == runs.c.attempt, _STEP.kind == StepKind.TOOL)
 _HAS_ACTIVE_RUN = select(runs.c.id).where(runs.c.session_id == breaker_holds.c.session_id, text(ACTIVE)).exists()
 
 
@@ -61,34 +68,37 @@ class BreakerRepository(Repository):
         with self._transaction() as transaction:
             connection = transaction.connection
             timestamp = connection.execute(select(now())).scalar_one()
-            first = encode_breaker(policy.add_failure(None, failure, timestamp, returns_run=False))
+            first = encode_breaker(policy.add_failure(None, failure, timestamp))
             insert = transaction.upsert(breakers).values(first).on_conflict_do_nothing().returning(breakers.c.id)
             if connection.execute(insert).first() or (before := _lock(connection, failure.circuit.id)) is None:
                 return False
-            counted = policy.add_failure(before, failure, timestamp, returns_run=False)
-            widened = replace(counted, max_delay=before.max_delay)
+            after = policy.add_failure(before, failure, timestamp)
+            _write(connection, before, after)
+            if failure.circuit.worker_id or not before.is_open:
+                return False
+            widened = replace(after, max_delay=before.max_delay)
             candidate = describe_candidate(connection, widened, read_wait(connection, failure.session_id, timestamp))
-            returns_run = policy.may_return(before, failure, candidate, timestamp)
-            after = policy.add_failure(before, failure, timestamp, returns_run=returns_run)
-            update_breaker(connection, after)
-            if after.is_open and not before.is_open:
-                _announce(connection, after, "opened", by=_ACTOR)
-            return returns_run
+            return policy.may_return(before, failure, candidate, timestamp)
 
     def record_success(self, circuits: Sequence[Circuit], started_at: datetime) -> None:
-        by_id = {each.id: each for each in circuits}
         with self._database.lookup() as sql:
-            found = sql.execute(_FIND_BREAKERS, ids=by_id)()
-        for (breaker_id,) in found:
+            ids = [each.id for each in circuits]
+            affected = [row.id for row in sql.execute(_FIND_AFFECTED, ids=ids, workspace=circuits[0].workspace_id)()]
+        if not affected:
+            return
+        with self._database.read() as connection:
+            timestamp = connection.execute(select(now())).scalar_one()
+            found = read_breakers(connection, breakers.c.id.in_(affected))
+        for seen in (each for each in found if policy.add_success(each, circuits, started_at, timestamp) != each):
             with self._database.write() as connection:
-                breaker = _lock(connection, breaker_id)
-                if breaker is not None and policy.is_disproved(breaker, by_id[breaker_id], started_at):
-                    _delete(connection, breaker, by=_ACTOR)
+                if breaker := _lock(connection, seen.circuit.id):
+                    _write(connection, breaker, policy.add_success(breaker, circuits, started_at, timestamp))
 
-    def compare_workers(self, streak: Streak) -> Comparison:
+    def read_worker_breakers(self, worker_id: WorkerId) -> list[tuple[Breaker, Comparison]]:
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
-            return read_comparison(connection, streak)
+            own = (each for each in read_breakers(connection, IS_OPEN) if each.circuit.worker_id == worker_id)
+            return [(each, read_comparison(connection, each.circuit)) for each in own]
 
     def close_breaker(self, breaker_id: str, workspace_id: WorkspaceId | None, *, by: str) -> None:
         require_storable(breaker=breaker_id)
@@ -96,7 +106,7 @@ class BreakerRepository(Repository):
             breaker = _lock(connection, breaker_id)
             if breaker is None or workspace_id not in (None, breaker.circuit.workspace_id):
                 raise NotFound(f"circuit breaker {breaker_id} is not open", hint="oah doctor lists the open ones")
-            _delete(connection, breaker, by=by)
+            _write(connection, breaker, None, by=by)
 
     def is_in_use(self) -> bool:
         query = select(or_(select(breakers.c.id).exists(), select(breaker_holds.c.session_id).exists()))
@@ -106,18 +116,12 @@ class BreakerRepository(Repository):
     def advance_breakers(self, *, is_enabled: bool) -> None:
         with self._database.read() as connection:
             timestamp = connection.execute(select(now())).scalar_one()
-            steps = [
-                (each, policy.advance(each, _observe(connection, each), timestamp) if is_enabled else None)
-                for each in read_breakers(connection)
-            ]
+            found = read_breakers(connection)
+            steps = [(each, _advance(connection, each, timestamp) if is_enabled else None) for each in found]
         for before, after in (step for step in steps if step[0] != step[1]):
             with self._database.write() as connection:
-                if _lock(connection, before.circuit.id) != before:
-                    continue
-                if after is None:
-                    _delete(connection, before, by=_ACTOR)
-                else:
-                    update_breaker(connection, after)
+                if _lock(connection, before.circuit.id) == before:
+                    _write(connection, before, after)
 
     def lift_holds(self, *, limit: int) -> list[SessionId]:
         c = breaker_holds.c
@@ -137,7 +141,7 @@ class BreakerRepository(Repository):
 
     def hold_sessions(self, *, after: SessionId | None, limit: int) -> tuple[list[SessionId], SessionId | None]:
         with self._database.read() as connection:
-            found = read_breakers(connection, IS_OPEN)
+            found = [each for each in read_breakers(connection, IS_OPEN) if not each.circuit.worker_id]
             if not found:
                 return [], None
             self._database.prefer_index_scans(connection)
@@ -161,20 +165,24 @@ def _lock(connection: Connection, breaker_id: str) -> Breaker | None:
     return next(iter(read_breakers(connection, breakers.c.id == breaker_id, lock=True)), None)
 
 
-def _delete(connection: Connection, breaker: Breaker, *, by: str) -> None:
-    connection.execute(delete(breakers).filter_by(id=breaker.circuit.id))
-    if breaker.is_open:
-        _announce(connection, breaker, "closed", by=by)
-
-
-def _announce(connection: Connection, breaker: Breaker, action: str, *, by: str) -> None:
-    circuit = breaker.circuit
-    data = {"workspace_id": circuit.workspace_id, "cause": breaker.code, "subject": circuit.subject}
+def _write(connection: Connection, before: Breaker, after: Breaker | None, *, by: str = _ACTOR) -> None:
+    """Replace or delete a locked breaker, and announce it if it has opened or closed."""
+    circuit = before.circuit
+    if after is None:
+        connection.execute(delete(breakers).filter_by(id=circuit.id))
+    elif after != before:
+        update_breaker(connection, after)
+    if before.is_open == (after is not None and after.is_open):
+        return
+    action = "closed" if before.is_open else "opened"
+    code = (after or before).code
+    subject = f"{circuit.subject} on worker {circuit.worker_id}" if circuit.worker_id else circuit.subject
+    data = {"workspace_id": circuit.workspace_id, "cause": code, "subject": subject}
     write_audit_entries(connection, [build_audit_entry(by, f"breaker.{action}", circuit.id, data)])
-    log.warning("circuit breaker %s %s: %s for %s", circuit.id, action, breaker.code, circuit.subject)
+    log.warning("circuit breaker %s %s: %s for %s", circuit.id, action, code, subject)
 
 
-def _observe(connection: Connection, breaker: Breaker) -> policy.Observation:
+def _advance(connection: Connection, breaker: Breaker, timestamp: datetime) -> Breaker | None:
     circuit = breaker.circuit
     changes = (
         select(table.c.updated_at).where(
@@ -183,33 +191,51 @@ def _observe(connection: Connection, breaker: Breaker) -> policy.Observation:
         for table in (secrets, bound_secrets)
     )
     changed_at = max(connection.scalars(union_all(*changes)), default=None) if circuit.secrets else None
+    seen = replace(_observe(connection, breaker), secret_changed_at=changed_at)
+    return policy.advance(breaker, seen, timestamp, lambda: _choose_trial(connection, breaker))
+
+
+def _observe(connection: Connection, breaker: Breaker) -> policy.Observation:
     if not breaker.is_open:
-        return policy.Observation(secret_changed_at=changed_at)
-    c = breaker_holds.c
-    held = select(c.session_id).where(c.breaker_id == circuit.id, IS_HELD).order_by(c.held_at, c.arrived_at)
-    next_session = connection.scalar(held.limit(1))
+        return policy.Observation()
+    circuit = breaker.circuit
+    pending = _read_pending_trials(connection, breaker.trials)
+    working = select(runs.c.worker_id).where(text(ACTIVE), _HAS_TOOL_CALL)
+    if circuit.worker_id:
+        own = (runs.c.worker_id == circuit.worker_id, runs.c.started_at >= breaker.since)
+        peers = (runs.c.worker_id != circuit.worker_id, runs.c.started_at >= find_comparable_start(breaker))
+        of_lane = working.where(is_in_lane(circuit))
+        query = select(of_lane.where(*own).exists(), of_lane.where(*peers).exists())
+        is_working, is_peer_working = connection.execute(query).one()
+        return policy.Observation(pending_trials=pending, is_working=is_working, is_peer_working=is_peer_working)
+    if circuit.kind is CircuitKind.REPOSITORY:  # A later run already has its clone.
+        working = working.where(runs.c.position == 1)
+    held_runs = count_held_runs(connection, circuit.id)
     return policy.Observation(
-        held_runs=count_held_runs(connection, circuit.id),
-        next_session=next_session,
-        has_unheld_session=next_session is None and has_unheld_session(connection, breaker),
-        trials=frozenset(_observe_trial(connection, circuit.kind, each) for each in breaker.trials),
-        secret_changed_at=changed_at,
+        held_runs=held_runs,
+        has_unheld_session=not held_runs and has_unheld_session(connection, breaker),
+        pending_trials=pending,
+        is_working=bool(pending and connection.execute(working.where(runs.c.session_id.in_(pending))).first()),
     )
 
 
-def _observe_trial(connection: Connection, kind: CircuitKind, session_id: SessionId) -> policy.TrialProgress:
-    of_session = select(runs.c.id).where(runs.c.session_id == session_id)
-    active = of_session.where(text(ACTIVE))
-    step = run_steps.c
-    has_call = exists().where(step.run_id == runs.c.id, step.attempt == runs.c.attempt, step.kind == StepKind.TOOL)
-    if kind is CircuitKind.REPOSITORY:  # A later run already has its clone.
-        has_call = has_call.where(runs.c.position == 1)
-    queued = of_session.where(text(ELIGIBLE))
-    is_working, is_active, is_queued = connection.execute(
-        select(active.where(has_call).exists(), active.exists(), queued.exists())
-    ).one()
-    if is_active:
-        return policy.TrialProgress.WORKING if is_working else policy.TrialProgress.PENDING
-    holds = connection.scalar(select(sessions.c.holds).filter_by(id=session_id)) or {}
-    can_start = is_queued and holds.keys() <= {HoldReason.BACKOFF.value}
-    return policy.TrialProgress.PENDING if can_start else policy.TrialProgress.ENDED
+def _read_pending_trials(connection: Connection, trials: Sequence[SessionId]) -> frozenset[SessionId]:
+    of_session = exists().where(runs.c.session_id == sessions.c.id)
+    query = select(sessions.c.id, sessions.c.holds, of_session.where(text(ACTIVE)), of_session.where(text(ELIGIBLE)))
+    return frozenset(
+        session_id
+        for session_id, holds, is_active, is_queued in connection.execute(query.where(sessions.c.id.in_(trials)))
+        if is_active or (is_queued and (holds or {}).keys() <= {HoldReason.BACKOFF.value})
+    )
+
+
+def _choose_trial(connection: Connection, breaker: Breaker) -> SessionId | None:
+    if breaker.circuit.worker_id:
+        has_owner = exists().where(session_owners.c.session_id == sessions.c.id)
+        is_waiting = is_in_lane(breaker.circuit, sessions.c.held == 0, ~IS_PAUSED, ~has_owner)
+    else:
+        held = select(breaker_holds.c.session_id).where(breaker_holds.c.breaker_id == breaker.circuit.id, IS_HELD)
+        is_waiting = runs.c.session_id.in_(held)
+    query = select(runs.c.session_id).where(text(ELIGIBLE), is_waiting, runs.c.session_id.not_in(breaker.trials))
+    order = (func.max(runs.c.attempt), func.min(runs.c.queued_at).desc(), runs.c.session_id.desc())
+    return connection.scalar(query.group_by(runs.c.session_id).order_by(*order).limit(1))

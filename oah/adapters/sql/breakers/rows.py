@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import asdict
+from datetime import datetime
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, case, exists, func, select, update
@@ -14,7 +15,7 @@ from oah.adapters.sql.db.rows import decode_holds
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers, pauses
 from oah.adapters.sql.schema.runs import sessions
-from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, Counting, Trying, Waiting
+from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, TrialPlan
 from oah.core.model.dispatch.group import GroupKind
 from oah.core.model.fleet.problem import HeldRuns
 from oah.core.model.ids import SessionId
@@ -80,29 +81,32 @@ def read_backoffs(transaction: Transaction, session_ids: Collection[str]) -> dic
     return {SessionId(name): backoff for name, backoff in decoded.items() if backoff is not None}
 
 
-def find_holding_breakers(connection: Connection, session_ids: Collection[str]) -> dict[str, Breaker]:
-    """Map each session ID to the breaker that holds the session. Sessions that no breaker holds are left out."""
-    if not session_ids:
-        return {}
-    holds = connection.execute(select(breaker_holds).where(breaker_holds.c.session_id.in_(session_ids), IS_HELD)).all()
-    found = read_breakers(connection, breakers.c.id.in_({row.breaker_id for row in holds})) if holds else []
-    by_id = {each.circuit.id: each for each in found}
-    return {row.session_id: by_id[row.breaker_id] for row in holds if row.breaker_id in by_id}
+def find_holding_breakers(connection: Connection, session_ids: Collection[str]) -> dict[str, str]:
+    """Map each session ID to the ID of the breaker that holds the session. Other sessions are left out."""
+    holds = select(breaker_holds).where(breaker_holds.c.session_id.in_(session_ids), IS_HELD)
+    return {row.session_id: row.breaker_id for row in connection.execute(holds)} if session_ids else {}
 
 
 def encode_breaker(breaker: Breaker) -> dict[str, Any]:
     """Return a breaker's columns."""
-    state = breaker.state
-    circuit = asdict(breaker.circuit)
+    plan = breaker.plan
+    circuit = asdict(breaker.circuit) | {"traits": sorted(breaker.circuit.traits)}
+    if breaker.circuit.worker_id:
+        # Release 0.9.0 reads this as one unknown session's breaker, which holds nothing, is no problem and expires.
+        circuit |= {"kind": CircuitKind.PROVIDER, "traits": [f"={breaker.circuit.worker_id}"]}
+    evidence = {
+        "failed_runs": breaker.failed_runs,
+        "excused_runs": breaker.excused_runs,
+        "outdone_at": breaker.outdone_at and breaker.outdone_at.isoformat(),
+    }
     return {
         "id": circuit.pop("id"),
         "workspace_id": circuit.pop("workspace_id"),
-        # Release 0.8.0 ignores these two keys, and drops them when it writes. The breaker then covers more sessions.
-        "circuit": circuit | {"traits": sorted(breaker.circuit.traits), "sole_worker": breaker.sole_worker},
+        "circuit": circuit | evidence,
         "max_delay_us": breaker.max_delay // MICROSECOND,
-        "session_ids": () if isinstance(state, Waiting) else state.sessions,
-        "next_trial_at": None if isinstance(state, Counting) else state.until,
-        "interval_us": None if isinstance(state, Counting) else state.interval // MICROSECOND,
+        "session_ids": breaker.trials,
+        "next_trial_at": plan and plan.until,
+        "interval_us": plan and plan.interval // MICROSECOND,
         "trial_session_id": breaker.trials[-1] if breaker.trials else None,
         **{name: getattr(breaker, name) for name in _PLAIN_FIELDS},
     }
@@ -110,23 +114,26 @@ def encode_breaker(breaker: Breaker) -> dict[str, Any]:
 
 @row_decoder
 def _breaker_from_row(row: Any) -> Breaker:
-    state: Counting | Waiting | Trying
-    if row.next_trial_at is None:
-        state = Counting(tuple(row.session_ids))
-    elif row.trial_session_id is None:
-        state = Waiting(row.next_trial_at, row.interval_us * MICROSECOND)
-    else:
-        state = Trying(row.next_trial_at, row.interval_us * MICROSECOND, tuple(row.session_ids))
+    stored = row.circuit
+    worker_id = stored.get("worker_id")
     circuit = Circuit(
         id=row.id,
-        kind=CircuitKind(row.circuit["kind"]),
+        kind=CircuitKind.WORKER if worker_id else CircuitKind(stored["kind"]),
         workspace_id=row.workspace_id,
-        subject=row.circuit["subject"],
-        scope=row.circuit["scope"],
-        secrets=tuple(row.circuit["secrets"]),
-        variables=tuple(row.circuit["variables"]),
-        pushes=row.circuit["pushes"],
-        traits=frozenset(row.circuit.get("traits", ())),
+        subject=stored["subject"],
+        scope=stored["scope"],
+        secrets=tuple(stored["secrets"]),
+        variables=tuple(stored["variables"]),
+        pushes=stored["pushes"],
+        traits=frozenset(() if worker_id else stored.get("traits", ())),
+        worker_id=worker_id,
     )
-    fields = {name: getattr(row, name) for name in _PLAIN_FIELDS} | {"sole_worker": row.circuit.get("sole_worker")}
-    return Breaker(circuit=circuit, state=state, max_delay=row.max_delay_us * MICROSECOND, **fields)
+    return Breaker(
+        circuit=circuit,
+        plan=row.next_trial_at and TrialPlan(row.next_trial_at, row.interval_us * MICROSECOND, tuple(row.session_ids)),
+        max_delay=row.max_delay_us * MICROSECOND,
+        failed_runs=tuple(stored.get("failed_runs", ())),
+        excused_runs=tuple(stored.get("excused_runs", ())),
+        outdone_at=datetime.fromisoformat(stored["outdone_at"]) if stored.get("outdone_at") else None,
+        **{name: getattr(row, name) for name in _PLAIN_FIELDS},
+    )

@@ -8,6 +8,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, Table, case, exists, func, select, text, true
 
+from oah.adapters.sql.breakers.comparison import read_comparison
 from oah.adapters.sql.breakers.rows import IS_OPEN, read_breakers, read_held_runs
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Repository
@@ -118,6 +119,7 @@ def _read_open_breakers(connection: Connection, workspace_id: WorkspaceId | None
             workspace=connection.execute(select(_name_workspace(each.circuit.workspace_id))).scalar_one(),
             held=read_held_runs(connection, each.circuit.id),
             failed=_read_failed_runs(connection, each.circuit),
+            comparison=read_comparison(connection, each.circuit) if each.circuit.worker_id else None,
         )
         for each in read_breakers(connection, IS_OPEN, _is_in(breakers.c.workspace_id, workspace_id))
     ]

@@ -9,7 +9,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal, select, text, union_all
 
-from oah.adapters.sql.breakers.rows import find_holding_breakers
+from oah.adapters.sql.breakers.rows import IS_OPEN, find_holding_breakers, read_breakers
 from oah.adapters.sql.columns import MICROSECOND, age_us, is_among, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.rows import decode_description, decode_holds, decode_object, to_optional_datetime
@@ -17,7 +17,7 @@ from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.agent_recovery import select_overdue_sessions
 from oah.adapters.sql.pauses import PausesAndCaps, read_pauses_and_caps
 from oah.adapters.sql.recovery.owners import ACTIVE
-from oah.adapters.sql.schema.fleet import scale_decisions
+from oah.adapters.sql.schema.fleet import breakers, scale_decisions
 from oah.adapters.sql.schema.results import budgets
 from oah.adapters.sql.schema.runs import dispatch_epochs, run_attempts, runs, session_owners, sessions, workspaces
 from oah.adapters.sql.usage import HOLD_MESSAGE
@@ -51,12 +51,16 @@ class WaitReasonRepository(Repository):
             rows = connection.execute(_select_wait_state(), {"runs": runs}).all()
             active = _count_running(connection, {row.workspace_id for row in rows if row.max_active_runs is not None})
             restrictions = read_pauses_and_caps(connection)
-            breakers = find_holding_breakers(connection, {row.session_id for row in rows if row.holds})
-        return dict(
-            decode_readable(
-                lambda row: (RunId(row.id), _wait_state_from_row(row, active, restrictions, breakers)), rows
-            )
-        )
+            holding = find_holding_breakers(connection, {row.session_id for row in rows if row.holds})
+            of_runs = breakers.c.workspace_id.in_({row.workspace_id for row in rows})
+            by_id = {each.circuit.id: each for each in read_breakers(connection, IS_OPEN, of_runs)}
+        of_workers = [each for each in by_id.values() if each.circuit.worker_id]
+
+        def describe(row: Any) -> tuple[RunId, WaitDetails]:
+            breaker = by_id.get(holding.get(row.session_id, ""))
+            return RunId(row.id), _wait_state_from_row(row, active, restrictions, breaker, of_workers)
+
+        return dict(decode_readable(describe, rows))
 
     def get_provider_waits(self, runs: Sequence[RunId]) -> dict[RunId, ProviderWait]:
         c = run_attempts.c
@@ -198,7 +202,11 @@ def _count_running(connection: Connection, names: set[str]) -> dict[str, int]:
 
 @row_decoder
 def _wait_state_from_row(
-    row: Any, active: dict[str, int], restrictions: PausesAndCaps, breakers: dict[str, Breaker]
+    row: Any,
+    active: dict[str, int],
+    restrictions: PausesAndCaps,
+    breaker: Breaker | None,
+    of_workers: Sequence[Breaker],
 ) -> WaitDetails:
     before: BlockingRun | None = None
     if row.ahead is not None:
@@ -219,7 +227,12 @@ def _wait_state_from_row(
         suspect=is_suspect(row.recovery_attempts, row.recovery),
         subagent=row.run_class == RunClass.SUBAGENT,
         holds=decode_holds(row.holds),
-        breaker=breakers.get(row.session_id),
+        breaker=breaker,
+        worker_breakers=tuple(
+            each
+            for each in of_workers
+            if (each.circuit.workspace_id, each.circuit.scope) == (row.workspace_id, str(lane))
+        ),
         before=before,
         over_budget_until=to_optional_datetime(row.over_budget_until),
         caps=(*of_workspace, *restrictions.find_caps(lane)),

@@ -152,8 +152,8 @@ schedule_firings = Table(
     Index("ix_schedule_firings_at", "at"),
 )
 
-# See `oah.core.model.dispatch.breaker`. A breaker is open while it has `next_trial_at`. `session_ids` has the
-# failed sessions of a closed one, or the trials of an open one, of which `trial_session_id` is the latest.
+# See `oah.core.model.dispatch.breaker`. A breaker is open while it has `next_trial_at`. `session_ids` has its
+# trials, of which `trial_session_id` is the latest. `circuit` also has the failed runs, and the worker if there is one.
 breakers = Table(
     "breakers",
     metadata,

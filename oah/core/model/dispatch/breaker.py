@@ -1,9 +1,8 @@
 """Circuit breakers, which keep one fault outside the tasks from failing every run.
 
-A *circuit* is something that several sessions of one workspace depend on: a model provider with one key, or a git
-server with one credential. Its *breaker* counts consecutive failures. While the breaker is open, those sessions wait,
-and one at a time starts as a *trial*. A worker's own program has a `WorkerFault` instead, and
-failures that only one worker has lead to an `Avoidance`.
+A *circuit* is something that several sessions of one workspace depend on: a model provider with one key, a git server
+with one credential, or one worker. Its *breaker* counts consecutive failures. While the breaker is open, those sessions
+stay away from the circuit, except for *trials*. A program that cannot start at all has a `WorkerFault` instead.
 """
 
 from __future__ import annotations
@@ -12,24 +11,29 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
+
+ANY_SESSION = "*"
 
 
 class CircuitKind(StrEnum):
-    """The outside system of a circuit."""
+    """The system behind a circuit."""
 
     PROVIDER = "provider"
     REPOSITORY = "repository"
+    WORKER = "worker"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Circuit:
-    """One session's use of an outside system.
+    """One session's use of an outside system or a worker.
 
     Attributes:
         id: A digest of the workspace, the address and the credential.
         subject: The name of the profile or the repository.
-        scope: The pool with the model or the repository. A credential may fail in only one scope.
+        scope: The pool with the model or the repository. A credential may fail in only one scope. A worker's scope
+            is its lane.
         secrets: The names of the secrets with the credential.
         variables: The session's variables that `id` covers, so that a process without the profile can compute it.
         pushes: Whether the session's runs push to the repository.
@@ -46,6 +50,7 @@ class Circuit:
     variables: tuple[str, ...] = ()
     pushes: bool = False
     traits: frozenset[str] = frozenset()
+    worker_id: WorkerId | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -61,7 +66,7 @@ class Failure:
 
     circuit: Circuit
     session_id: SessionId
-    worker_id: WorkerId
+    run_id: RunId
     code: str
     started_at: datetime
     is_repeatable: bool
@@ -70,30 +75,12 @@ class Failure:
 
 
 @dataclass(frozen=True, slots=True)
-class Counting:
-    """The breaker is closed. It lists the session of each of the latest failures since the last success."""
-
-    sessions: tuple[SessionId, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class Waiting:
-    """The breaker is open, and the next trial starts at `until`, which is `interval` after the last one."""
+class TrialPlan:
+    """The `sessions` that may pass an open breaker. One more may at `until`, and the next one `interval` after that."""
 
     until: datetime
     interval: timedelta
-
-
-@dataclass(frozen=True, slots=True)
-class Trying:
-    """The breaker is open, but `sessions` may start as trials.
-
-    If no trial has a result by `until`, one more session may start.
-    """
-
-    until: datetime
-    interval: timedelta
-    sessions: tuple[SessionId, ...]
+    sessions: tuple[SessionId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,16 +88,19 @@ class Breaker:
     """The consecutive failures of a circuit. A healthy circuit has no breaker.
 
     Attributes:
+        plan: The trials of an open breaker, or None while it is closed.
         is_general: Whether several scopes have failed. Otherwise the breaker covers only `circuit.scope`.
         follows_work: Whether only pushes have failed. The breaker then covers only sessions that push.
         since: The time of the first failure.
         failed_at: The time of the last failure.
         tried_at: The latest start of a failed attempt. A secret that has changed since then is untried.
-        sole_worker: The worker of all failures, or None if several workers have failed.
+        failed_runs: The latest runs that have failed.
+        excused_runs: The runs that failed before the circuit's last success. If one fails again, that is its own fault.
+        outdone_at: The time at which another worker first succeeded with the work that this breaker's worker fails.
     """
 
     circuit: Circuit
-    state: Counting | Waiting | Trying
+    plan: TrialPlan | None
     code: str
     is_general: bool
     follows_work: bool
@@ -119,17 +109,19 @@ class Breaker:
     failed_at: datetime
     tried_at: datetime
     max_delay: timedelta
-    sole_worker: WorkerId | None = None
+    failed_runs: tuple[RunId, ...] = ()
+    excused_runs: tuple[RunId, ...] = ()
+    outdone_at: datetime | None = None
 
     @property
     def is_open(self) -> bool:
         """Whether the breaker is open, and so delays runs."""
-        return not isinstance(self.state, Counting)
+        return self.plan is not None
 
     @property
     def trials(self) -> tuple[SessionId, ...]:
         """The sessions that may start although the breaker is open, the latest last."""
-        return self.state.sessions if isinstance(self.state, Trying) else ()
+        return self.plan.sessions if self.plan else ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,20 +137,10 @@ class WorkerFault:
     runs: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Avoidance:
-    """A workspace's profile that a worker keeps failing, and therefore leaves to its peers.
+@dataclass(frozen=True, slots=True)
+class AvoidedRuns:
+    """A workspace's sessions in a lane, of which a worker claims only `trial`: a session's ID, or `ANY_SESSION`."""
 
-    Attributes:
-        workspace: The workspace's name.
-        runs: The number of attempts that have failed in a row.
-        is_confirmed: Whether a peer has succeeded between those failures, which shows that the worker is at fault.
-    """
-
+    lane: Lane
     workspace_id: WorkspaceId
-    workspace: str
-    profile: str
-    code: str
-    since: datetime
-    runs: int
-    is_confirmed: bool
+    trial: str | None = None

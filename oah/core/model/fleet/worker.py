@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from enum import StrEnum
 
-from oah.core.model.dispatch.breaker import Avoidance, WorkerFault
+from oah.core.model.dispatch.breaker import WorkerFault
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.capacity import Crowding, Room
 from oah.core.model.fleet.cordon import Cordon
@@ -138,8 +138,6 @@ class WorkerReport:
     """All the pools of a session worker, whose `pool` is only the first. None for any other worker."""
     faults: Mapping[str, WorkerFault] = field(default_factory=dict)
     """The profiles that have broken since the worker started. Without a healthy peer, it still serves them."""
-    avoidances: tuple[Avoidance, ...] = ()
-    """The workspaces and profiles whose runs keep failing on this worker."""
     crowding: Crowding | None = None
     """While this is set, `limits` applies only to the workspaces that it names."""
 

@@ -6,13 +6,13 @@ or it starts once its delay is over and gets the error that it would have got at
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import Enum, auto
 from itertools import takewhile
 
-from oah.core.model.dispatch.breaker import Breaker, Circuit, Counting, Failure, Trying, Waiting
+from oah.core.model.dispatch.breaker import Breaker, Circuit, Failure, TrialPlan
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.model.ids import SessionId, WorkerId
@@ -24,25 +24,27 @@ FAILURES_TO_OPEN = 3
 """A breaker opens once this many attempts have failed, with no success in between."""
 MEMORY = timedelta(minutes=15)
 """A breaker that delays no run is forgotten this long after its last failure."""
-FIRST_INTERVAL = timedelta(seconds=30)
-OPENING_INTERVAL = FIRST_INTERVAL / 2
-"""The interval between trials for a breaker that has just opened.
-
-The first trial starts at once. If that trial fails and its run returns to the queue, the interval doubles.
-"""
-MAX_FREE_INTERVAL = timedelta(minutes=2)
-"""The longest wait after a trial whose run has returned to the queue."""
+FREE_INTERVAL = timedelta(seconds=2)
+MAX_FREE_INTERVAL = timedelta(minutes=1)
+"""The first trial starts at once. While failed runs can return to the queue, the interval doubles up to this limit."""
+COSTLY_INTERVAL = timedelta(minutes=2)
 COSTLY_FACTOR = 4
-"""Multiplies the wait after a trial whose run has failed, so that at most three trial runs fail in 30 minutes."""
-TRIAL_PATIENCE = timedelta(minutes=5)
+"""Multiplies the interval after a trial whose run is lost, so that at most three trial runs fail in 30 minutes."""
+_MAX_TRIALS = 20
+_MAX_REMEMBERED_RUNS = 200
 
 
-def add_failure(breaker: Breaker | None, failure: Failure, now: datetime, *, returns_run: bool) -> Breaker:
-    """Count a failure and return the updated breaker, or a new one. `returns_run` is the result of `may_return`."""
-    if breaker is None or not (breaker.is_open or now - breaker.failed_at < MEMORY):
+def add_failure(breaker: Breaker | None, failure: Failure, now: datetime) -> Breaker:
+    """Count a failure and return the updated breaker, or a new one."""
+    if breaker is not None and not breaker.is_open:
+        if now - breaker.failed_at >= MEMORY:
+            breaker = None
+        elif failure.run_id in breaker.excused_runs:
+            return breaker
+    if breaker is None or not breaker.failures:
         return Breaker(
             circuit=failure.circuit,
-            state=Counting((failure.session_id,)),
+            plan=None,
             code=failure.code,
             is_general=False,
             follows_work=failure.follows_work,
@@ -51,51 +53,69 @@ def add_failure(breaker: Breaker | None, failure: Failure, now: datetime, *, ret
             failed_at=now,
             tried_at=failure.started_at,
             max_delay=failure.max_delay,
-            sole_worker=failure.worker_id,
+            failed_runs=(failure.run_id,),
+            excused_runs=breaker.excused_runs if breaker else (),
         )
     return replace(
         breaker,
         circuit=replace(breaker.circuit, traits=breaker.circuit.traits & failure.circuit.traits),
-        sole_worker=breaker.sole_worker if breaker.sole_worker == failure.worker_id else None,
-        state=_choose_state(breaker, failure, now, returns_run=returns_run),
+        plan=_plan_after_failure(breaker, failure, now),
         code=failure.code,
         is_general=breaker.is_general or failure.circuit.scope != breaker.circuit.scope,
         follows_work=breaker.follows_work and failure.follows_work,
-        failures=breaker.failures + (not returns_run),
+        failures=breaker.failures + 1,
         failed_at=now,
         tried_at=max(breaker.tried_at, failure.started_at),
         max_delay=failure.max_delay,
+        failed_runs=(*breaker.failed_runs, failure.run_id)[-_MAX_REMEMBERED_RUNS:],
     )
 
 
-def _choose_state(
-    breaker: Breaker, failure: Failure, now: datetime, *, returns_run: bool
-) -> Counting | Waiting | Trying:
-    state = breaker.state
-    if isinstance(state, Counting):
-        sessions = (*state.sessions, failure.session_id)[-FAILURES_TO_OPEN:]
-        return Counting(sessions) if len(sessions) < FAILURES_TO_OPEN else Waiting(now, OPENING_INTERVAL)
-    if failure.session_id not in breaker.trials:
-        return state
-    interval = extend_interval(state.interval, failure.max_delay, is_free=returns_run)
-    return Waiting(now + interval, interval)
+def _plan_after_failure(breaker: Breaker, failure: Failure, now: datetime) -> TrialPlan | None:
+    plan = breaker.plan
+    if plan is None:
+        interval = FREE_INTERVAL if failure.is_repeatable else COSTLY_INTERVAL
+        return TrialPlan(now, interval) if breaker.failures + 1 >= FAILURES_TO_OPEN else None
+    if failure.session_id not in plan.sessions and failure.started_at < plan.until:  # The attempt was no trial.
+        return plan
+    others = tuple(each for each in plan.sessions if each != failure.session_id)
+    if failure.is_repeatable:
+        wait = min(plan.interval, MAX_FREE_INTERVAL)
+        return TrialPlan(now + wait, wait, others)
+    wait = min(max(plan.interval, COSTLY_INTERVAL), failure.max_delay)
+    return TrialPlan(now + wait, min(COSTLY_FACTOR * wait, failure.max_delay), others)
 
 
-def extend_interval(interval: timedelta, max_delay: timedelta, *, is_free: bool) -> timedelta:
-    """Return the wait after a failed trial. `is_free` means that the trial's run has returned to the queue."""
-    if is_free:
-        return min(2 * interval, MAX_FREE_INTERVAL)
-    return min(COSTLY_FACTOR * max(interval, FIRST_INTERVAL), max_delay)
-
-
-def is_disproved(breaker: Breaker, circuit: Circuit, started_at: datetime) -> bool:
-    """Return whether a successful attempt on `circuit`, which began at `started_at`, closes a breaker.
+def add_success(breaker: Breaker, circuits: Sequence[Circuit], started_at: datetime, now: datetime) -> Breaker | None:
+    """Return a breaker after a successful attempt on `circuits`, or None if nothing of it remains.
 
     An attempt that began before the first failure does not count, because it may have used the circuit before the
     fault. The session needs none of the breaker's traits. Its success shows that the outside system works, so the
     failed sessions would gain nothing by waiting.
     """
-    return is_in_scope(breaker, circuit) and started_at >= breaker.since
+    if started_at < breaker.since:
+        return breaker
+    if any(is_in_scope(breaker, each) for each in circuits):
+        return _close(breaker, now)
+    is_peer = breaker.circuit.worker_id and any(
+        each.worker_id and each.scope == breaker.circuit.scope for each in circuits
+    )
+    return _mark_outdone(breaker, now) if is_peer else breaker
+
+
+def _close(breaker: Breaker, now: datetime) -> Breaker | None:
+    """Return the record of a breaker after a success, which keeps the failed runs from opening it again."""
+    if not (breaker.is_open or breaker.excused_runs):
+        return None
+    excused = (*breaker.excused_runs, *breaker.failed_runs)[-_MAX_REMEMBERED_RUNS:]
+    return replace(breaker, plan=None, failures=0, failed_at=now, failed_runs=(), excused_runs=excused, outdone_at=None)
+
+
+def _mark_outdone(breaker: Breaker, now: datetime) -> Breaker:
+    """Record a peer's success. The worker's next trial is due at once, because a general outage may have ended."""
+    if breaker.plan is None or breaker.outdone_at:
+        return breaker
+    return replace(breaker, outdone_at=now, plan=replace(breaker.plan, until=now))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -159,9 +179,11 @@ def admit(breaker: Breaker, candidate: Candidate, now: datetime) -> Admission:
 
 
 def begin_trial(breaker: Breaker, session_id: SessionId, now: datetime) -> Breaker:
-    """Let one more session pass an open breaker."""
-    assert not isinstance(breaker.state, Counting)
-    return replace(breaker, state=Trying(now + TRIAL_PATIENCE, breaker.state.interval, (*breaker.trials, session_id)))
+    """Let one more session pass an open breaker. The next one follows even if this trial is slow, or cannot start."""
+    plan = breaker.plan
+    assert plan is not None
+    interval = max(plan.interval, min(2 * plan.interval, MAX_FREE_INTERVAL))
+    return replace(breaker, plan=TrialPlan(now + plan.interval, interval, (*plan.sessions, session_id)[-_MAX_TRIALS:]))
 
 
 def may_return(breaker: Breaker, failure: Failure, candidate: Candidate, now: datetime) -> bool:
@@ -172,76 +194,76 @@ def may_return(breaker: Breaker, failure: Failure, candidate: Candidate, now: da
     return breaker.is_open and failure.is_repeatable and not candidate.is_alone and candidate.delay_end > now
 
 
-class TrialProgress(Enum):
-    """The state of the session that a breaker has let pass."""
-
-    PENDING = auto()
-    WORKING = auto()
-    """The trial's agent has called a tool, which shows that the git clone or a model request has succeeded."""
-    ENDED = auto()
-    """The trial gave no result, and its session cannot start. For example, it was cancelled or paused."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observation:
     """The state of a breaker's sessions, trials and secrets, which the leader reads from SQL for `advance`.
 
+    An agent that has called a tool is *working*, which shows that the git clone or a model request has succeeded.
+
     Attributes:
-        next_session: The session that has been held for the longest time without a trial.
         has_unheld_session: Whether a queued session will need the breaker later, for example after a pause.
+        pending_trials: The trials that are active or can still start, unlike a cancelled or paused one.
+        is_working: Whether a trial is working, or any run that has started on the breaker's worker since its failures.
+        is_peer_working: Whether such a run is working on another worker.
     """
 
     held_runs: int = 0
-    next_session: SessionId | None = None
     has_unheld_session: bool = False
-    trials: frozenset[TrialProgress] = frozenset()
+    pending_trials: frozenset[SessionId] = frozenset()
+    is_working: bool = False
+    is_peer_working: bool = False
     secret_changed_at: datetime | None = None
 
 
-def advance(breaker: Breaker, seen: Observation, now: datetime) -> Breaker | None:
-    """Return a breaker's next state, which may start another trial. Return None if the breaker closes."""
-    state = breaker.state
-    if get_fault(breaker.code).circuit is None:  # Release 0.9.0 also opened breakers for the catch-all codes.
+def advance(
+    breaker: Breaker, seen: Observation, now: datetime, choose_trial: Callable[[], SessionId | None]
+) -> Breaker | None:
+    """Return a breaker's next state, or None if nothing of it remains.
+
+    `choose_trial` returns the waiting session whose run has had the fewest attempts, and of those the newest. A batch
+    of runs that always fail then cannot stand in front of later work.
+    """
+    if seen.is_working and not breaker.follows_work:
+        return _close(breaker, now)
+    if _is_obsolete(breaker, seen, now):
         return None
-    if seen.secret_changed_at is not None and seen.secret_changed_at > breaker.tried_at:
-        return _try_secret(breaker, seen, seen.secret_changed_at, now)
-    if isinstance(state, Trying):
-        return _follow_trials(breaker, state, seen, now)
-    if seen.next_session is None or isinstance(state, Counting):
-        return breaker if seen.has_unheld_session or now - breaker.failed_at < MEMORY else None
-    return begin_trial(breaker, seen.next_session, now) if now >= state.until or seen.held_runs == 1 else breaker
+    if seen.is_peer_working:
+        breaker = _mark_outdone(breaker, now)
+    if breaker.plan is None:
+        return breaker
+    plan = replace(breaker.plan, sessions=tuple(each for each in breaker.trials if each in seen.pending_trials))
+    breaker = replace(breaker, plan=plan)
+    changed_at = _find_untried_secret(breaker, seen)
+    is_due = changed_at or now >= plan.until or (seen.held_runs == 1 and not plan.sessions)
+    if not is_due or (session_id := choose_trial()) is None:
+        return breaker
+    if changed_at:  # The breaker stays open, because the value may be unchanged, as after a periodic sync.
+        breaker = replace(
+            breaker, tried_at=changed_at, plan=replace(plan, interval=min(plan.interval, COSTLY_INTERVAL))
+        )
+    return begin_trial(breaker, session_id, now)
 
 
-def _try_secret(breaker: Breaker, seen: Observation, changed_at: datetime, now: datetime) -> Breaker | None:
-    """Return a breaker's next state after its secret was written, or None if the breaker closes.
-
-    A breaker that holds sessions starts one trial instead of closing. The secret's value may be unchanged, as after a
-    periodic sync.
-    """
-    if seen.next_session is None or isinstance(breaker.state, Counting):
-        return breaker if seen.has_unheld_session else None
-    rearmed = replace(breaker, tried_at=changed_at, state=replace(breaker.state, interval=OPENING_INTERVAL))
-    return begin_trial(rearmed, seen.next_session, now)
+def _find_untried_secret(breaker: Breaker, seen: Observation) -> datetime | None:
+    return seen.secret_changed_at if seen.secret_changed_at and seen.secret_changed_at > breaker.tried_at else None
 
 
-def _follow_trials(breaker: Breaker, state: Trying, seen: Observation, now: datetime) -> Breaker | None:
-    """Return the next state of a breaker whose trials are under way, or None if a trial closes the breaker.
-
-    If a trial is still pending after `TRIAL_PATIENCE`, another session becomes a trial too. The earlier session may
-    still start, because in a full pool a replacement would wait just as long.
-    """
-    if TrialProgress.WORKING in seen.trials:
-        return breaker if breaker.follows_work else None
-    if TrialProgress.PENDING not in seen.trials:
-        return replace(breaker, state=Waiting(now + state.interval, state.interval))
-    if now >= state.until and seen.next_session is not None:
-        return begin_trial(breaker, seen.next_session, now)
-    return breaker
+def _is_obsolete(breaker: Breaker, seen: Observation, now: datetime) -> bool:
+    if breaker.circuit.worker_id:  # The worker may have ended, so a backlog does not keep its breaker.
+        lifetime = MEMORY + (breaker.plan.interval if breaker.plan else timedelta(0))
+    elif get_fault(breaker.code).circuit is None:  # Release 0.9.0 also opened breakers for the catch-all codes.
+        return True
+    elif seen.held_runs or seen.has_unheld_session:
+        return False
+    else:
+        lifetime = timedelta.max if seen.pending_trials else MEMORY
+    return _find_untried_secret(breaker, seen) is not None or now - breaker.failed_at >= lifetime
 
 
 # A worker's own program. Failed runs only raise the suspicion, because their sessions' settings can cause the same
 # errors. The proof is a start without those settings, which also serves as the trial.
 
+CHECK_INTERVAL = timedelta(seconds=30)
 MAX_MOVES = 10
 MAX_SINGLE_USE_MOVES = 3
 """How often a run may move between single-use workers.

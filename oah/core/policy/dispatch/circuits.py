@@ -1,7 +1,7 @@
 """Find the circuits that a session depends on.
 
-A *circuit* is a model provider or a git server, used with one credential. A session's *traits* are its ID and, for a
-provider, digests of its environment variables. See `oah.core.model.dispatch.breaker`.
+A *circuit* is a model provider or a git server, used with one credential, or a worker. A session's *traits* are its ID
+and, for a provider, digests of its environment variables. See `oah.core.model.dispatch.breaker`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterable, Sequence
 
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind
+from oah.core.model.ids import WorkerId
 from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.runs.error_owners import get_fault
@@ -61,6 +62,18 @@ def find_repository_circuit(session: Session) -> Circuit | None:
     )
 
 
+def find_worker_circuit(session: Session, worker_id: WorkerId) -> Circuit:
+    """Return the circuit of a worker, which all the sessions of one workspace and lane share."""
+    return Circuit(
+        id=_digest(CircuitKind.WORKER, session.workspace_id, str(session.lane), worker_id),
+        kind=CircuitKind.WORKER,
+        workspace_id=session.workspace_id,
+        subject=session.lane.profile,
+        scope=str(session.lane),
+        worker_id=worker_id,
+    )
+
+
 def is_in_scope(breaker: Breaker, circuit: Circuit) -> bool:
     """Return whether a breaker applies to a session. `circuit` describes that session's use of an outside system.
 
@@ -87,7 +100,7 @@ def find_sole_session(breaker: Breaker) -> str | None:
 
 
 def covers_session(breaker: Breaker, session: Session) -> bool:
-    """Return whether a session depends on a breaker's circuit."""
+    """Return whether a session depends on a breaker's circuit. No session depends on a certain worker."""
     if breaker.circuit.kind is CircuitKind.PROVIDER:
         return covers(breaker, _build_provider_circuit(session, breaker.circuit.variables, ()))
     circuit = find_repository_circuit(session)
@@ -97,6 +110,8 @@ def covers_session(breaker: Breaker, session: Session) -> bool:
 def describe_fault(breaker: Breaker) -> str:
     """Return a clause that names a breaker's cause."""
     circuit = breaker.circuit
+    if circuit.worker_id:
+        return f"the worker that has a free slot keeps failing the runs of {circuit.subject} with {breaker.code}"
     credential = f"the secret {' or '.join(circuit.secrets)}" if circuit.secrets else "the sessions' credential"
     system = "git server" if circuit.kind is CircuitKind.REPOSITORY else "model provider"
     fault = get_fault(breaker.code)

@@ -9,14 +9,15 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
-from oah.core.model.dispatch.breaker import Avoidance, Breaker, CircuitKind
+from oah.core.model.dispatch.breaker import Breaker, CircuitKind
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.problem import DetectedProblem, HeldRuns, ProblemKind, Severity
 from oah.core.model.fleet.worker import WorkerReport, describe_pressure
-from oah.core.model.ids import RunId, WorkspaceId
+from oah.core.model.ids import RunId, WorkspaceId, worker_name
 from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.runs.error_owners import Owner, get_fault
 from oah.core.policy.dispatch.circuits import describe_fault, find_sole_session
+from oah.core.policy.dispatch.worker_breaker import Comparison, choose_restraint, is_workers_fault
 from oah.core.policy.monitoring.failure_rates import WINDOW, PoolOutcomes
 from oah.core.policy.recovery.lost_runs import ATTEMPTS_EXHAUSTED, TOOL_MAY_HAVE_ACTED
 
@@ -63,14 +64,22 @@ class OpenBreaker:
     workspace: str
     held: HeldRuns | None = None
     failed: Sequence[FailedRun] = ()
+    comparison: Comparison | None = None
+    """The state of the work that a worker's breaker covers."""
 
-    @property
-    def is_problem(self) -> bool:
-        """Whether the open breaker needs a person's attention.
+    def is_problem(self, workers: Sequence[WorkerReport]) -> bool:
+        """Return whether the open breaker needs a person's attention.
 
-        A breaker that covers only one session needs it only while it delays other runs of that session.
+        The breaker of one session needs it only while it delays other runs of that session. A worker's breaker needs it
+        if the worker is at fault, or while runs wait beside that worker.
         """
-        return self.held is not None or find_sole_session(self.breaker) is None
+        seen = self.comparison
+        if seen is None:
+            return self.held is not None or find_sole_session(self.breaker) is None
+        restraint = choose_restraint(self.breaker, seen, workers, is_urgent=False)
+        if restraint is None or all(each.id != self.breaker.circuit.worker_id for each in workers):
+            return False
+        return is_workers_fault(self.breaker) or (seen.has_waiting_run and not restraint.has_room)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -156,6 +165,8 @@ def describe_breaker(found: OpenBreaker, now: datetime) -> DetectedProblem:
     """
     breaker = found.breaker
     circuit = breaker.circuit
+    if circuit.worker_id:
+        return _describe_worker_breaker(breaker, worker_name(circuit.worker_id), found.workspace)
     since = _find_start(breaker.since, (each.ended_at for each in found.failed))
     failed = [each for each in found.failed if each.ended_at >= since]
     codes = dict.fromkeys((breaker.code, *(each.code for each in failed)))
@@ -234,7 +245,6 @@ def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[DetectedPr
                 summary=f"worker {worker.name} cannot start {profile}, and {effect}: {fault.reason}",
                 commands=(format_command("worker", "uncordon", worker.name), _format_requeue(filters, fault.since)),
             )
-        yield from (_describe_avoidance(worker, each) for each in worker.avoidances if each.is_confirmed)
         if pressure := set(worker.pressure) - ({"load", "memory"} if worker.busy else set()):
             yield DetectedProblem(
                 kind=ProblemKind.WORKER_PRESSURE,
@@ -247,24 +257,23 @@ def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[DetectedPr
             )
 
 
-def _describe_avoidance(worker: WorkerReport, found: Avoidance) -> DetectedProblem:
-    filters = ["--worker", worker.name, "--workspace", found.workspace, "--agent", found.profile]
+def _describe_worker_breaker(breaker: Breaker, worker: str, workspace: str) -> DetectedProblem:
+    circuit = breaker.circuit
+    filters = ["--worker", worker, "--workspace", workspace, "--agent", circuit.subject, "--error-code", breaker.code]
+    verdict = "Its peers do not. Repair or replace it" if is_workers_fault(breaker) else "Its peers have no free slot"
     return DetectedProblem(
         kind=ProblemKind.BROKEN_WORKER,
-        cause=found.code,
-        culprit=worker.name,
-        workspace=found.workspace,
-        pool=worker.pool,
-        since=found.since,
-        runs=found.runs,
+        cause=breaker.code,
+        culprit=worker,
+        workspace=workspace,
+        pool=Lane.parse(circuit.scope).pool,
+        since=breaker.since,
+        runs=breaker.failures,
         summary=(
-            f"worker {worker.name} fails the runs of {found.profile} in workspace {found.workspace} with {found.code}. "
-            "Its peers do not, so they take those runs. Repair or replace the worker"
+            f"worker {worker} fails the runs of {circuit.subject} in workspace {workspace} with {breaker.code}, "
+            f"so circuit breaker {circuit.id} gives it only trials. {verdict}"
         ),
-        commands=(
-            format_command("worker", "uncordon", worker.name),
-            _format_requeue([*filters, "--error-code", found.code], found.since),
-        ),
+        commands=(format_command("worker", "uncordon", worker), _format_requeue(filters, breaker.since)),
     )
 
 
@@ -278,10 +287,11 @@ def find_failures(
 
     `list_failure_times` returns when a pool's runs have failed with an error code, newest first.
     """
-    explained = {(each.workspace, each.breaker.code) for each in breakers}
+    explained = {(each.workspace, each.breaker.code) for each in breakers if not each.breaker.circuit.worker_id}
     explained |= {(each.workspace, run.code) for each in breakers for run in each.failed}
     faults = {(worker.name, fault.code) for worker in workers for fault in worker.faults.values()}
-    faults |= {(worker.name, each.code) for worker in workers for each in worker.avoidances if each.is_confirmed}
+    of_workers = ((each.breaker.circuit.worker_id, each.breaker.code) for each in breakers)
+    faults |= {(worker_name(worker_id), code) for worker_id, code in of_workers if worker_id}
     serving = {each.name for each in workers if not (each.cordoned or each.draining)}
     pools: dict[str, list[Endings]] = defaultdict(list)
     for each in endings:

@@ -24,6 +24,7 @@ from oah.core.model.scaling.pods import NewWorkers
 from oah.core.model.sessions.backoff import SleepHold, decode_backoff
 from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.home import SessionHome
+from oah.core.policy.dispatch.breaker import is_healthy
 from oah.core.policy.dispatch.circuits import describe_fault
 
 MAX_WITHDRAWAL_REASONS = 5
@@ -49,7 +50,10 @@ class WaitCode(StrEnum):
     SESSION_HELD = "session_held"
     """The session is held. Data: `reasons` (expiry by reason), `until` (null if a manual release is needed)."""
     CIRCUIT_OPEN = "circuit_open"
-    """A circuit breaker holds the session. Data: `breaker`, `cause`, `since`, `until` (the latest end of the hold)."""
+    """A circuit breaker holds the session, or keeps the workers that have room from it.
+
+    Data: `breaker`, `cause`, `since`, `until` (the latest end of the hold, or null for a worker's breaker).
+    """
     BEHIND_RUN = "behind_run"
     """An earlier run in the session must finish first. Data: `run_id`, `status`."""
     BROKER_AWAY = "broker_away"
@@ -127,6 +131,7 @@ class WaitingRunView:
     home: SessionHome | None = None
     holds: Mapping[HoldReason, datetime | None] = field(default_factory=dict)
     breaker: Breaker | None = None
+    worker_breakers: Sequence[Breaker] = ()
     before: BlockingRun | None = None
     pause: Pause | None = None
     over_budget_until: datetime | None = None
@@ -338,6 +343,17 @@ def _check_workers(view: WaitingRunView) -> WaitReason:
     with_room = [w for w in healthy if w.free_capacity_for(view.lane.profile, subagent=view.subagent)]
     if all(view.suspect and w.suspects for w in with_room):
         return _build_slot_reason(accepting, view)
+    return _check_worker_breakers(view, with_room) or _check_leader(view)
+
+
+def _check_worker_breakers(view: WaitingRunView, with_room: Sequence[WorkerReport]) -> WaitReason | None:
+    by_worker = {each.circuit.worker_id: each for each in view.worker_breakers}
+    is_held = all(each.id in by_worker for each in with_room)
+    has_peer = any(each.id not in by_worker and is_healthy(each, view.lane) for each in view.workers)
+    return _build_breaker_reason(by_worker[with_room[0].id], None) if is_held and has_peer else None
+
+
+def _check_leader(view: WaitingRunView) -> WaitReason:
     if not view.leader:
         return WaitReason(
             WaitCode.NO_LEADER, "no controller is leader; the run can still start if it is queued in Redis"

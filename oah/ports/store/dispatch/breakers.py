@@ -6,27 +6,30 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Protocol
 
-from oah.core.model.dispatch.breaker import Circuit, Failure
-from oah.core.model.ids import SessionId, WorkspaceId
-from oah.core.policy.dispatch.avoidance import Comparison, Streak
+from oah.core.model.dispatch.breaker import Breaker, Circuit, Failure
+from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
+from oah.core.policy.dispatch.worker_breaker import Comparison
 
 
 class BreakerStore(Protocol):
     """Applies the decisions of `oah.core.policy.dispatch.breaker` under each breaker's lock."""
 
     def record_failure(self, failure: Failure) -> bool:
-        """Count an active attempt's failure, and return whether its run should go back to the queue."""
+        """Count an active attempt's failure, and return whether its run should go back to the queue.
+
+        For a worker's circuit, that worker decides, and the result is False.
+        """
         ...
 
     def record_success(self, circuits: Sequence[Circuit], started_at: datetime) -> None:
-        """Close the breakers of the circuits that an attempt has used successfully.
+        """Close the breakers of the circuits that an attempt has used successfully, and inform those of its peers.
 
         `started_at` is the attempt's start. If no breaker is affected, this writes nothing.
         """
         ...
 
-    def compare_workers(self, streak: Streak) -> Comparison:
-        """Read how other workers have fared with the work that one worker keeps failing."""
+    def read_worker_breakers(self, worker_id: WorkerId) -> list[tuple[Breaker, Comparison]]:
+        """Return a worker's open breakers, each with the state of the work that it covers."""
         ...
 
     def close_breaker(self, breaker_id: str, workspace_id: WorkspaceId | None, *, by: str) -> None:

@@ -39,6 +39,8 @@ class WaitDetails:
     home: SessionHome | None = None
     new_workers: NewWorkers | None = None
     breaker: Breaker | None = None
+    worker_breakers: tuple[Breaker, ...] = ()
+    """The open breakers of the workers that keep failing this workspace's runs of the lane."""
     workspace_id: WorkspaceId | None = None
 
 

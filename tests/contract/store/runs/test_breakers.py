@@ -1,21 +1,27 @@
 """Test how the store opens circuit breakers, holds their sessions and releases them."""
 
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.sql.columns import to_us
 from oah.core.model.dispatch.group import ALL
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import HoldReason
-from oah.core.policy.dispatch.avoidance import Comparison, PeerResults, Streak
 from oah.errors import NotFound
 from oah.ports.store.protocol import RecoveryAction
 from oah.ports.store.types import SessionHeld, StartedRun
 from tests.support.harnesses.retention import DAY, age_all, prune
 from tests.support.harnesses.store_driver import fence_of
-from tests.support.samples.breakers import DELAY, LANE, failure_of, session_value
+from tests.support.samples.breakers import DELAY, failure_of, session_value
+
+PAST = datetime(2020, 1, 1, tzinfo=UTC)
+FUTURE = datetime(2200, 1, 1, tzinfo=UTC)
+
+
+def store_time(driver, timestamp):
+    return to_us(timestamp) if driver.url.startswith("sqlite") else timestamp
 
 
 class Incident:
@@ -29,6 +35,7 @@ class Incident:
             assert not self.fail(driver.start(name))
         self.queue("trial")
         self.trial = driver.start("trial")
+        self.postpone_trial()
         self.circuit = failure_of(self.trial.session, None).circuit
 
     def queue(self, name, session=None, **run):
@@ -41,7 +48,13 @@ class Incident:
             self.driver.store.attempts.release([fence_of(started)])
         else:
             self.driver.settle(started, RunStatus.FAILED)
+        self.postpone_trial()
         return is_returned
+
+    def postpone_trial(self):
+        """Keep the next trial from becoming due until the test says so."""
+        statement = "UPDATE breakers SET next_trial_at = ? WHERE next_trial_at IS NOT NULL"
+        self.driver.behind.query(statement, store_time(self.driver, FUTURE))
 
     def claim(self, *names):
         return self.driver.try_start(*map(self.driver.claim, names))
@@ -54,6 +67,7 @@ class Incident:
 
     def advance(self, *, is_enabled=True):
         self.breakers.advance_breakers(is_enabled=is_enabled)
+        self.postpone_trial()
         return self.breakers.lift_holds(limit=100)
 
 
@@ -81,12 +95,13 @@ def test_one_batch_holds_the_covered_session_and_starts_the_others(incident, dri
     assert incident.advance() == []
 
 
-def test_success_releases_the_sessions_in_order_and_leaves_no_record(incident, driver):
+def test_success_releases_the_sessions_in_order_and_its_record_expires(incident, driver):
     incident.hold("z", "m", "x")
     incident.breakers.record_success([incident.circuit], incident.trial.run.started_at)
     assert incident.advance() == ["z", "m", "x"]
     for name in "zmxzmx":
         driver.settle(driver.start(name))
+    driver.behind.query("UPDATE breakers SET failed_at = ?", store_time(driver, PAST))
     incident.advance()
     assert not incident.breakers.is_in_use()
 
@@ -147,23 +162,12 @@ def test_child_is_not_held_into_its_parents_timeout(incident, driver, parent, re
     assert isinstance(incident.claim("child")[0], reply)
 
 
-def test_comparison_has_the_peers_results_and_the_urgent_runs(incident, driver):
-    since = driver.run("r0001").created_at
-    fields = {"workspace_id": "default", "lane": LANE, "code": "agent_failed", "since": since, "failures": 3}
-    incident.queue("moved", {"env": {}})
-    driver.settle(driver.start("moved", worker="peer.1"))
-    incident.queue("x")
-    streak = Streak(worker_id="w.1", circuit_id=incident.circuit.id, **fields)
-    assert incident.breakers.compare_workers(streak) == Comparison(
-        workspace="default",
-        peers={"peer.1": PeerResults(completed=1)},
-        has_waiting_run=True,
-        has_lone_run=True,
-    )
-    driver.submit("x", deadline_at=LIMITS["deadline_at"])
-    seen = incident.breakers.compare_workers(replace(streak, worker_id="peer.1"))
-    assert seen.peers == {"w.1": PeerResults(failed=3)}
-    assert (seen.is_shared_fault, seen.has_limited_run, seen.has_lone_run) == (True, True, False)
+def test_trial_is_the_newest_run_that_has_not_failed(incident, driver):
+    incident.hold("old", "new")
+    assert incident.fail(incident.trial)
+    assert isinstance(incident.claim("trial")[0], SessionHeld)
+    driver.behind.query("UPDATE breakers SET next_trial_at = since")
+    assert incident.advance() == ["new"]
 
 
 def test_run_starts_once_its_delay_is_over(incident, driver):
@@ -272,8 +276,8 @@ def test_lost_trial_that_cannot_start_again_gives_way_to_one_other(incident, dri
     assert incident.advance() == []
     assert driver.store.problems.read_facts(None).breakers[0].breaker.trials == ()
     driver.behind.query("UPDATE breakers SET next_trial_at = since")
-    assert incident.advance() == ["x"]
-    assert [type(each) for each in incident.claim("x", "y")] == [StartedRun, SessionHeld]
+    assert incident.advance() == ["y"]
+    assert [type(each) for each in incident.claim("y", "x")] == [StartedRun, SessionHeld]
 
 
 def delete_sessions(driver, tmp_path, *names):

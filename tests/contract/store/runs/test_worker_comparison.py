@@ -1,76 +1,95 @@
-"""Test which runs the store compares with a worker's streak of failures."""
+"""Test the facts, the trials and the evidence that the store has for a worker's breaker."""
 
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+from unittest.mock import ANY
 
 import pytest
 
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.runs.run import RunStatus
-from oah.core.policy.dispatch.avoidance import PeerResults, Streak
-from tests.support.harnesses.store_driver import LANE
-
-HOUR = timedelta(hours=1)
-
-
-def streak_around(run):
-    """Return another worker's streak, which began shortly before the run."""
-    since = run.created_at - HOUR / 2
-    return Streak(
-        worker_id="w.1",
-        workspace_id="default",
-        lane=LANE,
-        code="agent_failed",
-        circuit_id=None,
-        since=since,
-        failures=3,
-    )
+from oah.core.model.runs.step import StepKind
+from oah.core.policy.dispatch.circuits import find_worker_circuit
+from oah.ports.store.runs.steps import NewStep, RunCaller
+from oah.ports.store.types import StartedRun
+from tests.support.harnesses.store_driver import fence_of
+from tests.support.samples.breakers import session_value, worker_failure
 
 
-@pytest.mark.parametrize(
-    ("status", "before_streak", "expected"),
-    [
-        (RunStatus.COMPLETED, [], PeerResults(completed=1)),
-        (RunStatus.COMPLETED, ["started_at"], None),
-        (RunStatus.FAILED, ["started_at"], PeerResults(failed=1)),
-        (RunStatus.FAILED, ["started_at", "ended_at"], None),
-    ],
-)
-def test_success_must_begin_and_failure_must_end_during_the_streak(
-    store, store_driver, status, before_streak, expected
-):
-    streak = streak_around(store_driver.submit())
-    store_driver.settle(store_driver.start(worker="peer.1"), status)
-    amount = HOUR // timedelta(microseconds=1) if store_driver.url.startswith("sqlite") else HOUR
-    for column in before_streak:
-        store_driver.behind.query(f"UPDATE runs SET {column} = {column} - ?", amount)
-    assert store.breakers.compare_workers(streak).peers.get("peer.1") == expected
+class FailingWorker:
+    """The worker `w.1`, whose breaker is open."""
+
+    def __init__(self, driver):
+        self.driver = driver
+        self.breakers = driver.store.breakers
+        self.open("w.1")
+
+    def open(self, worker, **session):
+        for name in "abc":
+            assert not self.breakers.record_failure(worker_failure(name, datetime.now(UTC), worker, **session))
+
+    def queue(self, name, session=None, **run):
+        self.driver.store.sessions.create_session(session_value(name, **session or {}))
+        return self.driver.submit(name, **run)
+
+    def read(self):
+        self.breakers.advance_breakers(is_enabled=True)
+        return next(iter(self.breakers.read_worker_breakers("w.1")), (None, None))
 
 
-def test_failure_counts_only_for_the_same_work_and_error(store, store_driver):
-    streak = streak_around(store_driver.submit())
-    store_driver.settle(store_driver.start(worker="peer.1"), RunStatus.FAILED)
-    assert store.breakers.compare_workers(streak).peers == {"peer.1": PeerResults(failed=1)}
-    for unrelated in (
-        replace(streak, workspace_id="other"),
-        replace(streak, lane=Lane("other", LANE.profile)),
-        replace(streak, lane=Lane(LANE.pool, "other")),
-        replace(streak, code="provider_unavailable"),
-    ):
-        assert store.breakers.compare_workers(unrelated).peers == {}, unrelated
+@pytest.fixture
+def worker(store_driver):
+    return FailingWorker(store_driver)
 
 
-def test_start_timeout_makes_a_run_urgent_only_until_its_first_start(store, store_driver):
-    streak = streak_around(store_driver.submit(start_timeout=HOUR))
-    assert store.breakers.compare_workers(streak).has_limited_run
-    store_driver.start()
-    store_driver.recover(store_driver.owner())
-    seen = store.breakers.compare_workers(streak)
+def test_comparison_has_only_the_workers_and_runs_of_the_same_lane(worker, store_driver):
+    other = {"lane": Lane("gpu", "coder")}
+    worker.open("failing.1")
+    worker.open("other.1", **other)
+    for name, session in (("peer", {}), ("other", other)):
+        worker.queue(name, session)
+        store_driver.start(name, worker=f"{name}.1")
+    worker.queue("unrelated", other, deadline_at=datetime(2200, 1, 1, tzinfo=UTC))
+    _, seen = worker.read()
+    assert (seen.failing, seen.trying, seen.has_waiting_run) == ({"w.1", "failing.1"}, {"peer.1"}, False)
+    worker.queue("x")
+    assert worker.read()[1] == replace(seen, now=ANY, has_waiting_run=True, has_lone_run=True)
+
+
+def test_start_timeout_makes_a_run_urgent_only_until_its_first_start(worker, store_driver):
+    worker.queue("x", start_timeout=timedelta(hours=1))
+    assert worker.read()[1].has_limited_run
+    store_driver.start("x")
+    store_driver.recover(store_driver.owner("x"))
+    _, seen = worker.read()
     assert (seen.has_waiting_run, seen.has_limited_run, seen.has_lone_run) == (True, False, False)
 
 
-def test_waiting_child_is_urgent(store, store_driver):
-    parent = store_driver.submit()
-    store_driver.start()
-    store_driver.submit(store_driver.session("child"), parent_run_id=parent.id)
-    assert store.breakers.compare_workers(streak_around(parent)).has_limited_run
+def test_waiting_child_is_urgent(worker, store_driver):
+    parent = worker.queue("lead")
+    store_driver.start("lead")
+    worker.queue("child", parent_run_id=parent.id)
+    assert worker.read()[1].has_limited_run
+
+
+def test_trial_is_the_newest_run_that_has_not_failed_and_no_session_is_held(worker, store_driver):
+    run, *_ = map(worker.queue, ("old", "new", "failed"))
+    store_driver.store.attempts.release([fence_of(store_driver.start("failed"))])
+    breaker, _ = worker.read()
+    assert breaker.trials == ("new",)
+    assert worker.breakers.hold_sessions(after=None, limit=9) == ([], None)
+    assert store_driver.store.wait_reasons.get_wait_details([run.id])[run.id].worker_breakers == (breaker,)
+    assert isinstance(store_driver.start("old", worker="peer.1"), StartedRun)
+
+
+@pytest.mark.parametrize("evidence", ["tool call", "success"])
+@pytest.mark.parametrize("name", ["w.1", "peer.1"])
+def test_working_agent_closes_its_workers_breaker_and_outdoes_a_peers(worker, store_driver, name, evidence):
+    worker.queue("x")
+    started = store_driver.start("x", worker=name)
+    assert worker.read()[0].outdone_at is None
+    if evidence == "tool call":
+        store_driver.store.steps.begin_step(RunCaller(started.run.id), NewStep(StepKind.TOOL, "Bash"))
+    else:
+        worker.breakers.record_success([find_worker_circuit(started.session, name)], started.run.started_at)
+    breaker, _ = worker.read()
+    assert breaker is None if name == "w.1" else breaker.outdone_at

@@ -24,6 +24,23 @@ local function limits_of(ws)
   return tonumber(limits[ws][1] or nil) or 1, tonumber(limits[ws][2] or nil)
 end
 
+-- The only session that the worker may claim of each workspace that it avoids: an ID, '*' for any, or '' for none.
+local trials = {}
+for lane, ws, trial in each_avoided() do trials[lane .. ' ' .. ws] = trial end
+
+local function is_avoided(lane, class, ws)
+  local trial = trials[lane .. ' ' .. ws]
+  return trial and trial ~= '*' and not call('ZSCORE', key_ready(lane, class, ws), trial)
+end
+
+local function pop_ready(lane, class, ws)
+  local trial = trials[lane .. ' ' .. ws]
+  if trial then trials[lane .. ' ' .. ws] = '' end
+  if not trial or trial == '*' then return call('ZPOPMIN', key_ready(lane, class, ws))[1] end
+  call('ZREM', key_ready(lane, class, ws), trial)
+  return trial
+end
+
 -- Claim the workspace's first ready session. Return false if there is none, the entry is stale or the workspace is
 -- capped.
 local function take_next(lane, class, ws, at)
@@ -32,7 +49,7 @@ local function take_next(lane, class, ws, at)
     cap_out(lane, class, ws)
     return false
   end
-  local sid = call('ZPOPMIN', key_ready(lane, class, ws))[1]
+  local sid = pop_ready(lane, class, ws)
   if not sid then
     leave_ring(lane, class, ws)
     return false
@@ -49,9 +66,6 @@ local function take_next(lane, class, ws, at)
   return s
 end
 
-local avoided = {}
-for lane, ws in each_avoided() do avoided[lane .. ' ' .. ws] = true end
-
 local barred = {}
 for ws, class in each_barred() do barred[ws .. ' ' .. class] = true end
 
@@ -62,7 +76,7 @@ local function first_in_ring(lane, class)
   local ring = call('ZRANGE', key_ring(lane, class), 0, avoided_count + barred_count, 'WITHSCORES')
   for n = 1, #ring, 2 do
     local ws = ring[n]
-    if not (avoided[lane .. ' ' .. ws] or is_barred(ws, class)) then return ws, tonumber(ring[n + 1]) end
+    if not (is_avoided(lane, class, ws) or is_barred(ws, class)) then return ws, tonumber(ring[n + 1]) end
   end
 end
 

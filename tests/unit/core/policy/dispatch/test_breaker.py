@@ -2,17 +2,18 @@
 
 import random
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
-from oah.core.model.dispatch.breaker import Counting, Trying, Waiting, WorkerFault
+from oah.core.model.dispatch.breaker import TrialPlan, WorkerFault
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerState, WorkerUse
 from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.runs.error_owners import get_fault
 from oah.core.policy.dispatch import breaker as policy
-from oah.core.policy.dispatch.breaker import Admission, Candidate, Observation, PendingRun, TrialProgress, Withdrawal
+from oah.core.policy.dispatch.breaker import Admission, Candidate, Observation, PendingRun, Withdrawal
 from oah.core.policy.dispatch.circuits import (
     covers_session,
     describe_fault,
@@ -23,11 +24,19 @@ from tests.support.samples.breakers import DELAY, LANE, RULES, failure_of, sessi
 from tests.support.samples.run_values import at, run_value
 
 
-def fail(*names, breaker=None, second=0, returns_run=False, session=None, **fields):
+def fail(*names, breaker=None, second=0, session=None, **fields):
     for name in names:
         failure = failure_of(session_value(name, **session or {}), at(second), **fields)
-        breaker = policy.add_failure(breaker, failure, at(second), returns_run=returns_run)
+        breaker = policy.add_failure(breaker, failure, at(second))
     return breaker
+
+
+def is_disproved(breaker, circuit, started_at):
+    return policy.add_success(breaker, [circuit], started_at, at(9)) != breaker
+
+
+def advance(breaker, second, next_session=None, **seen):
+    return policy.advance(breaker, Observation(**seen), at(second), lambda: next_session)
 
 
 OPEN = fail("a", "b", "c")
@@ -81,11 +90,25 @@ def test_breaker_holds_only_the_session_or_the_settings_that_its_failures_share(
     assert covered == [[True, False, False], [True, True, False], [True, True, True]]
     assert describe_fault(one).endswith("(only session a has failed)")
     assert describe_fault(alike).endswith("(all failed sessions set HTTP_PROXY)")
-    assert policy.is_disproved(alike, find_provider_circuit(sessions[2], RULES), at(1))
+    assert is_disproved(alike, find_provider_circuit(sessions[2], RULES), at(1))
 
 
-def test_breaker_knows_whether_one_worker_has_had_all_failures():
-    assert (OPEN.sole_worker, fail("d", breaker=OPEN, worker_id="other.1").sole_worker) == ("w.1", None)
+def test_run_that_fails_again_after_a_success_reopens_nothing():
+    closed = policy.add_success(OPEN, [OPEN.circuit], at(1), at(2))
+    assert not closed.is_open
+    assert fail("a", "b", "c", breaker=closed, second=901) == closed
+    assert fail("a", "b", "c", breaker=closed, second=902).is_open
+    counted = fail("x", "y", breaker=closed, second=3)
+    assert (counted.failures, counted.since) == (2, at(3))
+    assert fail("a", breaker=counted, second=3) == counted
+    assert policy.add_success(counted, [OPEN.circuit], at(4), at(5)).excused_runs == tuple(
+        f"run_{each}" for each in "abcxy"
+    )
+    assert fail("z", breaker=counted, second=3).is_open
+
+
+def test_success_leaves_no_record_of_a_breaker_that_never_opened():
+    assert policy.add_success(fail("a", "b"), [OPEN.circuit], at(1), at(2)) is None
 
 
 @pytest.mark.parametrize(("arrival", "start"), [(-9, 900), (50, 900), (100, 1000)])
@@ -122,9 +145,9 @@ def test_profile_without_declared_keys_still_tells_keys_apart():
 
 def test_only_a_later_success_in_its_scope_ends_a_breaker():
     other_model = find_provider_circuit(session_value(options={"model": "other"}), RULES)
-    assert policy.is_disproved(OPEN, OPEN.circuit, at(0))
-    assert not policy.is_disproved(OPEN, OPEN.circuit, at(-1))
-    assert not policy.is_disproved(OPEN, other_model, at(1))
+    assert is_disproved(OPEN, OPEN.circuit, at(0))
+    assert not is_disproved(OPEN, OPEN.circuit, at(-1))
+    assert not is_disproved(OPEN, other_model, at(1))
 
 
 @pytest.mark.parametrize(
@@ -165,67 +188,81 @@ def test_admission_and_return(breaker, session, end, is_alone, admission, return
     assert not policy.may_return(breaker, replace(failure, is_repeatable=False), candidate, at(40))
 
 
-WAITING = fail("trial", breaker=TRYING, returns_run=True)
+WAITING = fail("trial", breaker=TRYING)
 BACKLOG = {"held_runs": 9, "next_session": "next"}
+PENDING = {"pending_trials": {"trial"}}
+GONE = "no record"
+CLOSED = "closed"
 
 
 @pytest.mark.parametrize(
-    ("breaker", "seen", "second", "state"),
+    ("breaker", "seen", "second", "trials"),
     [
-        (OPEN, BACKLOG, 0, Trying),
-        (WAITING, BACKLOG, 29, Waiting),
-        (WAITING, BACKLOG, 30, Trying),
-        (OPEN, BACKLOG, 1000, Trying),
-        (WAITING, {**BACKLOG, "held_runs": 1}, 1, Trying),
-        (WAITING, {**BACKLOG, "secret_changed_at": at(-1)}, 1, Waiting),
-        (WAITING, {**BACKLOG, "secret_changed_at": at(1)}, 1, Trying),
-        (WAITING, {"secret_changed_at": at(1)}, 1, None),
-        (fail("d", breaker=OPEN, second=2), {"secret_changed_at": at(1)}, 3, Waiting),
-        (OPEN, {}, 899, Waiting),
-        (OPEN, {}, 900, None),
-        (fail("a"), {}, 1, Counting),
-        (replace(OPEN, code="provider_error"), BACKLOG, 1, None),
-        (TRYING, {"trials": {TrialProgress.PENDING}}, 330, Trying),
-        (TRYING, {"trials": {TrialProgress.ENDED}}, 31, Waiting),
-        (TRYING, {"trials": {TrialProgress.WORKING}}, 31, None),
-        (replace(TRYING, follows_work=True), {"trials": {TrialProgress.WORKING}}, 999, Trying),
+        (OPEN, BACKLOG, 0, ("next",)),
+        (WAITING, BACKLOG, 3, ()),
+        (WAITING, BACKLOG, 4, ("next",)),
+        (OPEN, BACKLOG, 1000, ("next",)),
+        (WAITING, {**BACKLOG, "held_runs": 1}, 1, ("next",)),
+        (TRYING, {**BACKLOG, **PENDING, "held_runs": 1}, 31, ("trial",)),
+        (WAITING, {**BACKLOG, "secret_changed_at": at(0)}, 1, ()),
+        (WAITING, {**BACKLOG, "secret_changed_at": at(1)}, 1, ("next",)),
+        (WAITING, {"secret_changed_at": at(1)}, 1, GONE),
+        (WAITING, {"secret_changed_at": at(1), "has_unheld_session": True}, 1000, ()),
+        (fail("d", breaker=OPEN, second=2), {"secret_changed_at": at(1)}, 3, ()),
+        (OPEN, {}, 899, ()),
+        (OPEN, {}, 900, GONE),
+        (fail("a"), {}, 1, CLOSED),
+        (fail("a"), {}, 900, GONE),
+        (replace(OPEN, code="provider_error"), BACKLOG, 1, GONE),
+        (TRYING, PENDING, 1000, ("trial",)),
+        (TRYING, BACKLOG | PENDING, 31, ("trial",)),
+        (TRYING, BACKLOG | PENDING, 32, ("trial", "next")),
+        (TRYING, BACKLOG, 31, ()),
+        (TRYING, {**PENDING, "is_working": True}, 31, CLOSED),
+        (replace(TRYING, follows_work=True), {**PENDING, "is_working": True}, 999, ("trial",)),
     ],
 )
-def test_leader_advances_a_breaker(breaker, seen, second, state):
-    after = policy.advance(breaker, Observation(**seen), at(second))
-    assert (after and type(after.state)) is state
+def test_leader_advances_a_breaker(breaker, seen, second, trials):
+    after = advance(breaker, second, **seen)
+    assert (GONE if after is None else after.trials if after.is_open else CLOSED) == trials
 
 
-def test_secret_that_was_set_gets_one_trial():
-    seen = Observation(**BACKLOG, trials={TrialProgress.PENDING}, secret_changed_at=at(1))
-    trying = policy.advance(WAITING, seen, at(2))
-    assert policy.advance(trying, seen, at(3)) == trying
-
-
-def test_slow_trial_gets_company():
-    seen = Observation(**BACKLOG, trials={TrialProgress.PENDING})
-    assert [policy.advance(TRYING, seen, at(second)).trials for second in (329, 330)] == [("trial",), ("trial", "next")]
+def test_secret_that_was_set_gets_one_trial_and_shortens_the_wait():
+    seen = {**BACKLOG, "pending_trials": {"next"}, "secret_changed_at": at(1)}
+    trying = advance(replace(OPEN, plan=TrialPlan(at(1800), DELAY)), 2, **seen)
+    assert trying.plan == TrialPlan(at(122), policy.COSTLY_INTERVAL, ("next",))
+    assert advance(trying, 3, **seen) == trying
 
 
 def test_refused_pushes_say_nothing_about_a_clone():
     pushes = fail("a", "b", "c", follows_work=True)
-    assert not policy.is_disproved(pushes, pushes.circuit, at(1))
-    assert policy.is_disproved(pushes, replace(pushes.circuit, pushes=True), at(1))
+    assert not is_disproved(pushes, pushes.circuit, at(1))
+    assert is_disproved(pushes, replace(pushes.circuit, pushes=True), at(1))
     assert not fail("d", breaker=OPEN, follows_work=True).follows_work
 
 
 def test_failure_of_another_run_leaves_the_trial_alone():
-    assert fail("late", breaker=TRYING, second=31).state == TRYING.state
+    assert fail("late", breaker=TRYING, second=31).plan == TRYING.plan
 
 
-@pytest.mark.parametrize(("returns_run", "trials"), [(False, 3), (True, 17)])
-def test_trials_that_cost_a_run_are_rare(returns_run, trials):
-    breaker, count = OPEN, 0
+@pytest.mark.parametrize(
+    ("is_repeatable", "starts"), [(False, [0, 120, 600]), (True, [0, 4, 12, 28, *range(60, 1800, 60)])]
+)
+def test_trials_that_cost_a_run_are_rare(is_repeatable, starts):
+    breaker = fail("a", "b", "c", is_repeatable=is_repeatable)
+    found = []
     for second in range(1800):
-        breaker = policy.advance(breaker, Observation(**BACKLOG), at(second))
+        breaker = advance(breaker, second, **BACKLOG)
         if breaker.trials:
-            breaker, count = fail("next", breaker=breaker, second=second, returns_run=returns_run), count + 1
-    assert count == trials
+            breaker = fail("next", breaker=breaker, second=second, is_repeatable=is_repeatable)
+            found.append(second)
+    assert found == starts
+
+
+@pytest.mark.parametrize(("first", "second", "wait"), [(True, False, 120), (False, True, 60)])
+def test_latest_failure_decides_how_costly_the_next_trial_is(first, second, wait):
+    trying = policy.begin_trial(fail("a", "b", "c", is_repeatable=first), "trial", at(0))
+    assert fail("trial", breaker=trying, is_repeatable=second).plan.until == at(wait)
 
 
 def test_healthy_day_with_a_third_of_the_tasks_failing_opens_no_breaker():
@@ -235,7 +272,7 @@ def test_healthy_day_with_a_third_of_the_tasks_failing_opens_no_breaker():
     for number, code in enumerate(codes):
         if code and get_fault(code).circuit:
             breaker = fail(f"s{number}", breaker=breaker, second=10 * number, code=code)
-        elif code is None and breaker and policy.is_disproved(breaker, breaker.circuit, at(10 * number - 120)):
+        elif code is None and breaker and is_disproved(breaker, breaker.circuit, at(10 * number - 120)):
             breaker = None
         assert not (breaker and breaker.is_open)
     assert "provider_unavailable" in codes
@@ -293,18 +330,19 @@ def test_breaker_has_the_facts_of_its_latest_failure():
     first = fail("a", follows_work=True)
     assert (first.failures, first.is_general, first.max_delay) == (1, False, DELAY)
     opened = fail("b", "c", breaker=first, second=5)
-    state = Waiting(at(5), policy.OPENING_INTERVAL)
-    first = replace(first, circuit=OPEN.circuit)
-    assert opened == replace(first, state=state, failures=3, follows_work=False, failed_at=at(5), tried_at=at(5))
-    changes = {"code": "provider_unavailable", "max_delay": 2 * DELAY}
-    assert fail("d", breaker=opened, second=5, returns_run=True, **changes) == replace(opened, **changes)
-
-
-def test_trial_without_a_result_keeps_the_interval():
-    trying = policy.begin_trial(OPEN, "trial", at(30))
-    assert trying.state == Trying(at(330), policy.OPENING_INTERVAL, ("trial",))
-    after = policy.advance(trying, Observation(trials={TrialProgress.ENDED}), at(40))
-    assert after.state == Waiting(at(55), policy.OPENING_INTERVAL)
+    expected = replace(
+        first,
+        circuit=OPEN.circuit,
+        plan=TrialPlan(at(5), timedelta(seconds=2)),
+        failures=3,
+        follows_work=False,
+        failed_at=at(5),
+        tried_at=at(5),
+        failed_runs=("run_a", "run_b", "run_c"),
+    )
+    assert opened == expected
+    later = fail("d", breaker=opened, second=5, code="provider_unavailable", max_delay=2 * DELAY)
+    assert (later.code, later.max_delay) == ("provider_unavailable", 2 * DELAY)
 
 
 def test_circuit_does_not_depend_on_the_order_of_variables():

@@ -1,16 +1,19 @@
 """Test which facts become problems."""
 
+from dataclasses import replace
+
 import pytest
 
 from oah.core.model.fleet.problem import HeldRuns
 from oah.core.policy.dispatch.breaker import add_failure
+from oah.core.policy.dispatch.worker_breaker import Comparison
 from oah.core.policy.monitoring import problems
-from tests.support.samples.breakers import failure_of, session_value, worker_value
+from tests.support.samples.breakers import failure_of, open_worker_breaker, session_value, worker_value
 from tests.support.samples.run_values import at
 
 WORKERS = [worker_value("a"), worker_value("b")]
 KEY = "provider_authentication"
-BREAKER = add_failure(None, failure_of(session_value(), at(0)), at(0), returns_run=False)
+BREAKER = add_failure(None, failure_of(session_value(), at(0)), at(0))
 
 
 def ended(worker, runs, code=None, **fields):
@@ -38,6 +41,28 @@ def test_failures_name_one_culprit(endings, expected):
     breakers = [problems.OpenBreaker(breaker=BREAKER, workspace="shop")]
     found = problems.find_failures(endings, breakers, WORKERS, lambda pool, code: [])
     assert [(each.kind, each.culprit) for each in found] == expected
+
+
+@pytest.mark.parametrize(
+    ("fields", "peer", "has_waiting_run", "is_alive", "verdict"),
+    [
+        ({}, {}, True, True, None),
+        ({"outdone_at": at(1)}, {"busy": 4}, False, True, None),
+        ({"outdone_at": at(1)}, {"busy": 4}, True, True, "no free slot"),
+        ({"outdone_at": at(-1)}, {}, False, True, "Repair or replace it"),
+        ({"outdone_at": at(-1)}, {}, False, False, None),
+        ({"outdone_at": at(-1)}, {"cordoned": True}, True, True, None),
+    ],
+)
+def test_workers_breaker_is_a_problem_if_it_is_at_fault_or_delays_runs(
+    fields, peer, has_waiting_run, is_alive, verdict
+):
+    seen = Comparison(now=at(2), failing={"w.1"}, has_waiting_run=has_waiting_run)
+    found = problems.OpenBreaker(breaker=replace(open_worker_breaker(), **fields), workspace="shop", comparison=seen)
+    assert found.is_problem([worker_value(**peer), *[worker_value("w")] * is_alive]) is bool(verdict)
+    problem = problems.describe_breaker(found, at(2))
+    assert (problem.kind, problem.culprit, problem.commands[0]) == ("broken_worker", "w", "oah worker uncordon w")
+    assert problem.summary.endswith(verdict or "")
 
 
 def test_incident_of_a_breaker_spans_its_reopenings_and_codes_and_shows_its_hold():
