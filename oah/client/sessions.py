@@ -185,7 +185,7 @@ class SessionCalls(ClientBase):
             **changes: New values for `title`, `labels`, `metadata` or `wake`, or for the settings `model`, `effort`,
                 `instructions`, `permissions`, `env`, `mcp_servers`, `allowed_hosts`, `project_config`,
                 `max_memory_bytes`, `max_processes` or `messages_from`. None removes a setting. A new level ends
-                `own_permissions`.
+                `own_permissions`. `withdraw_approvals=True` deletes the approvals that the agent has saved.
 
         Returns:
             The updated session.

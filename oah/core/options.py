@@ -33,6 +33,8 @@ DELEGATED = "delegated"
 """A stored session option that is not part of the API. It ties a child to its lead. See `Delegated`."""
 REWOUND_TO = "rewound_to"
 """A stored session option that is not part of the API. It names the run after which a rewound session begins."""
+APPROVALS_WITHDRAWN = "approvals_withdrawn_at"
+"""A stored session option that is not part of the API. The next launch deletes the approvals saved before then."""
 PENDING_SETTINGS = "queued_at"
 """A stored run option that is not part of the API. It holds a request's settings until its run starts.
 

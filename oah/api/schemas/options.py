@@ -7,29 +7,13 @@ from typing import Any, cast
 
 from oah.core.model.repositories.repository import decode_repository
 from oah.core.model.runs.run import Run, RunStatus
-from oah.core.options import (
-    ANCESTORS,
-    AUTOMATIC_REVIEW,
-    CHANGE,
-    DELEGATED,
-    INHERITED_HOSTS,
-    NEEDS_RELEASE,
-    PENDING_SETTINGS,
-    REWOUND_TO,
-    SUBMIT_WARNING,
-    RepositoryOptions,
-    RunOptions,
-    SessionOptions,
-)
-
-_INTERNAL = frozenset({ANCESTORS, AUTOMATIC_REVIEW, CHANGE, DELEGATED, INHERITED_HOSTS, NEEDS_RELEASE, REWOUND_TO})
-_INTERNAL_TO_RUNS = frozenset({PENDING_SETTINGS, SUBMIT_WARNING})
+from oah.core.model.stored import pick
+from oah.core.options import RepositoryOptions, RunOptions, SessionOptions
 
 
 def session_option_fields(options: SessionOptions) -> SessionOptions:
-    """Omit internal options, decode the repository, and mask the variables and headers of MCP servers."""
-    if not _INTERNAL.isdisjoint(options):
-        options = cast(SessionOptions, {name: value for name, value in options.items() if name not in _INTERNAL})
+    """Return the public options, with the repository decoded and the variables and headers of MCP servers masked."""
+    options = cast(SessionOptions, pick(options, SessionOptions.__optional_keys__))
     if isinstance(repository := options.get("repository"), dict):
         options = {**options, "repository": cast(RepositoryOptions, decode_repository(repository))}
     if "mcp_servers" not in options:
@@ -43,9 +27,8 @@ def session_option_fields(options: SessionOptions) -> SessionOptions:
 
 
 def run_option_fields(options: RunOptions) -> RunOptions:
-    """Omit internal options and the content of attachments."""
-    if not _INTERNAL_TO_RUNS.isdisjoint(options):
-        options = cast(RunOptions, {name: value for name, value in options.items() if name not in _INTERNAL_TO_RUNS})
+    """Return the public options, without the content of attachments."""
+    options = cast(RunOptions, pick(options, RunOptions.__optional_keys__))
     if "attachments" not in options:
         return options
     return {**options, "attachments": [{"name": each["name"]} for each in options["attachments"]]}

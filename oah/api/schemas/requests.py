@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import unicodedata
 from datetime import timedelta
 from typing import Annotated, Any, Self
 
@@ -61,7 +60,7 @@ def _validate_filter(text: str | None) -> str | None:
 
 
 def _validate_key(text: str) -> str:
-    if any(unicodedata.category(character) == "Cc" for character in text):
+    if any(character < " " for character in text):
         raise ValueError("a session key cannot contain a line break or another control character")
     return text
 
@@ -138,6 +137,9 @@ class SessionChanges(Body):
     permissions: Permissions | None = Field(default=None, description="What the agent may do without asking.")
     own_permissions: bool = Field(
         default=False, description="Set by `oah exec --permissions own`. Any update of `permissions` clears it."
+    )
+    withdraw_approvals: bool = Field(
+        default=False, description="Delete the approvals that the agent has saved, before its next run."
     )
     allowed_hosts: HostList | None = Field(default=None, description="The only hosts that the session may reach.")
     instructions: Instructions | None = Field(default=None, description="Text to add to the system prompt.")

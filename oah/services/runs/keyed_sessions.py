@@ -5,6 +5,7 @@ A *session key* is the caller's own name for an open session, such as a ticket n
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar, cast
@@ -17,7 +18,7 @@ from oah.core.policy.access import admission
 from oah.core.policy.sessions.keys import explain_excess_rights, require_same_fixed_fields
 from oah.core.policy.sessions.settings import find_changes, read_settings, to_columns
 from oah.core.specs.session import SessionSpec
-from oah.errors import Conflict
+from oah.errors import Conflict, InvalidRequest
 from oah.ports.store.protocol import NewRun, SessionStore
 from oah.ports.store.types import Idempotency, KeyOutcome
 from oah.services.runs.sessions import hash_request
@@ -25,6 +26,7 @@ from oah.services.runs.sessions import hash_request
 T = TypeVar("T")
 
 _MAX_REPEATS = 3
+_CONTROL_CHARACTER = re.compile(r"[\x7f-\x9f]")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,6 +123,9 @@ class KeyedSessions:
         return found
 
     def _create(self, new: Session, once: Idempotency | None) -> tuple[Session, KeyOutcome]:
+        # Release 0.8.0 accepted these characters, so a key that has had a session may keep them.
+        if _CONTROL_CHARACTER.search(self.key) and not self.store.list_sessions(self.workspace_id, key=self.key).items:
+            raise InvalidRequest("a session key cannot contain a line break or another control character")
         result = self.store.open_keyed_session(self.workspace_id, self.key, new, once)
         assert result is not None  # only a call without a new session finds none
         return result

@@ -10,13 +10,12 @@ from datetime import timedelta
 from typing import Any
 
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.fields import SETTINGS
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId
 from oah.core.model.messaging.message import WakeMode
 from oah.core.model.sessions.delegation import SERVER_NAME
 from oah.core.model.sessions.session import HoldReason, Session, SessionState
 from oah.core.model.storage.home import Worktree, is_valid_git_ref
-from oah.core.options import AUTOMATIC_REVIEW, OWN_PERMISSIONS
+from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.policy.access import admission
 from oah.core.policy.delegation.inheritance import switch_agent
 from oah.core.policy.isolation.hosts import require_within
@@ -175,7 +174,7 @@ def update(
     setting would change while a run is active, or with `only_if_idle` also while one is queued.
     """
     columns = to_columns(changes)
-    others = {name: value for name, value in changes.items() if name not in (*SETTINGS, OWN_PERMISSIONS)}
+    others = {name: value for name, value in changes.items() if name not in ("env", *columns.get("options", ()))}
     validate_fields(others, rules)
     if columns:
         _check_settings(store, session, columns, rules)

@@ -1,6 +1,7 @@
 """A caller's key names one open session in its workspace."""
 
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from uuid import uuid4
 
 import pytest
@@ -11,6 +12,7 @@ from oah.adapters.sql.schema.runs import idempotency_keys, sessions
 from oah.cli.main import oah
 from oah.client import ApiWarning, Client, KeyedSession
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.options import APPROVALS_WITHDRAWN
 from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound
 from oah.services.access.run_keys import run_key
 from oah.services.runs import submit
@@ -239,3 +241,30 @@ def test_rewind_needs_a_key_and_a_run_under_that_key(shared_api, client, ticket)
         client.fork_session(foreign["session_id"], rewind=True)
     with pytest.raises(NotFound, match="does not belong"):
         client.fork_session(client.create_session("shell", key=ticket.key), run_id=foreign, rewind=True)
+
+
+@pytest.mark.parametrize("character", ["\x7f", "\x85"])
+def test_only_a_new_key_is_refused_for_a_control_character_that_was_once_allowed(shared_api, client, ticket, character):
+    key = ticket.key + character
+    with pytest.raises(InvalidRequest, match="control character"):
+        client.create_session("shell", key=key)
+    template = shared_api.store.sessions.get_session(client.create_session("shell")["id"], None)
+    stored = replace(template, id=f"{template.id}x")
+    shared_api.store.sessions.open_keyed_session(stored.workspace_id, key, stored, None)
+    assert [each["id"] for each in client.sessions(key=key)] == [stored.id]
+    assert client.submit(KeyedSession(key, "shell", update=True), "x")["session_id"] == stored.id
+    shared_api.work(stored.id)
+    assert client.fork_session(stored.id, rewind=True)["key"] == key
+
+
+def test_update_command_sets_and_unsets_fields(shared_api, client):
+    def update(*words):
+        env = {"OAH_API_KEY": shared_api.secrets["runner"], "OAH_API_URL": shared_api.url}
+        return CliRunner().invoke(oah, ["session", "update", session, *words], env=env, catch_exceptions=False)
+
+    session = client.create_session("shell", max_processes=5)["id"]
+    assert update("--title", "New", "--unset", "max_processes", "--withdraw-approvals").exit_code == 0
+    assert (client.session(session)["title"], client.session(session).get("max_processes")) == ("New", None)
+    assert APPROVALS_WITHDRAWN in shared_api.store.sessions.get_session(session, None).options
+    assert APPROVALS_WITHDRAWN not in client.session(session)
+    assert [update().exit_code, update("--max-processes", "5", "--unset", "max_processes").exit_code] == [2, 2]

@@ -315,7 +315,7 @@ class AgentSession:
         subprocess.run(["git", "init", "-q", self.repository], check=True)
         provider = environment(agent, url or model.url, root / "config", key=key)
         del provider["PATH"]  # The worker has to find the program.
-        env = {**provider, "OAH_AGENT_ARGS": ASK_FOR_TOOLS.get(agent, ""), **env}
+        env = self.env = {**provider, "OAH_AGENT_ARGS": ASK_FOR_TOOLS.get(agent, ""), **env}
         place = {} if "repository" in (options or {}) else {"cwd": str(self.repository)}
         self.id = client.create_session(agent, env=env, **place, **(options or {}))["id"]
         self.allows_tools = env["OAH_AGENT_ARGS"] == ALLOW_TOOLS.get(agent)

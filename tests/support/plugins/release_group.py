@@ -28,6 +28,8 @@ MOVED = (
     "system/agents/test_run_endings.py::*",
     # Claude Code keeps a prompt with its own switch, and one with an escaped path.
     "system/agents/test_prompt_text.py::*",
+    # The direct profiles keep a saved approval and a removed model.
+    "system/agents/test_changed_settings.py::*",
     # The journeys of the two ACP adapters stay with the direct profiles.
     "system/agents/*claude-code-acp*",
     "system/agents/*codex-acp*",
@@ -235,6 +237,9 @@ KEPT = (
         f"system/agents/test_daily_work.py::*[claude-code-direct:{cell}]"
         for cell in ("allow_rule", "deny_rule", "output_limit", "output_schema", "plan_mode", "questions")
     ),
+    "system/agents/test_changed_settings.py::test_saved_approval_*-direct]",
+    "system/agents/test_changed_settings.py::*[model-*-direct]",
+    "system/agents/test_changed_settings.py::test_every_setting_*",
     "system/agents/test_prompt_text.py::*[claude-code-direct]",
     "system/agents/test_prompt_text.py::test_prompt_*[claude-code-headless]",
     "system/agents/test_daily_work.py::*[codex-direct:mcp_server]",

@@ -67,7 +67,20 @@ class CodexClient(DirectClient):
         params = {**self._describe_thread(settings["cwd"]), "threadId": self.session_id, "excludeTurns": True}
         if self._mode is codex.PROGRAMS_MODE:
             return self._resume_as_new({**params, "cwd": settings["cwd"]})
-        return self._call("thread/resume", params, self._enter_thread)
+        if params["model"] or params["modelProvider"]:
+            return self._call("thread/resume", params, self._enter_thread)
+        return self._resume_with_default_model(params)
+
+    def _resume_with_default_model(self, params: Json) -> Call:
+        """Name the configured provider, because the thread would otherwise keep its earlier model and effort."""
+        call = Call()
+
+        def resume(read: Json | RpcError) -> None:
+            provider = None if isinstance(read, RpcError) else get_text(read, "config", "model_provider") or "openai"
+            self._request("thread/resume", {**params, "modelProvider": provider}, complete(call, self._enter_thread))
+
+        self._request("config/read", {"cwd": params["cwd"]}, resume)
+        return call
 
     def _resume_as_new(self, params: Json) -> Call:
         """Resume in the mode that the program chooses for a new thread, because a resumed one keeps its earlier mode.

@@ -29,7 +29,7 @@ def ignore_checkout(launch: Launch, profile: Profile, files: SessionFiles) -> No
     launch.add(options.ignore_project, data=_mark_untrusted(start))
     if layout is None:
         return
-    own = [each / layout.directory for each in _list_levels(files, start)]
+    own = [each / layout.directory for each in list_levels(files, start)]
     if options.ignore_project is None and any(files.reach(each.parent).file(each.name).exists() for each in own):
         raise AgentError(
             f"you have marked this project as untrusted, but the agent '{profile.name}' would load its settings",
@@ -52,7 +52,7 @@ def _mark_untrusted(directory: PurePath) -> dict[str, dict[str, str]]:
     return {str(each): {"trust_level": "untrusted"} for path in paths for each in (path, *path.parents)}
 
 
-def _list_levels(files: SessionFiles, start: PurePath) -> list[PurePath]:
+def list_levels(files: SessionFiles, start: PurePath) -> list[PurePath]:
     """Return the directories from `start` up to the top of its checkout."""
     try:
         return list(map(PurePath, files.reach(start).call(file_server.list_checkout_levels)))

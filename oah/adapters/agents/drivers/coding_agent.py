@@ -14,6 +14,7 @@ from oah.adapters.agents.drivers.attachments import AttachedFile
 from oah.adapters.agents.drivers.base import DriverContext, PtyAgent
 from oah.adapters.agents.drivers.checkout_config import ignore_checkout
 from oah.adapters.agents.drivers.instruction_updates import InstructionUpdates
+from oah.adapters.agents.drivers.program_memory import override_memory
 from oah.adapters.agents.drivers.prompt_paths import PromptPaths
 from oah.adapters.agents.drivers.provider_launch import add_provider
 from oah.adapters.agents.drivers.settings_keys import isolate_from_settings
@@ -95,6 +96,8 @@ class CodingAgent(PtyAgent):
         ignore_checkout(self.launch, profile, self.files)
         rules = {name: value for name, value in spec.user_rules.items() if not (own and name == "defaultMode")}
         is_trusted = profile.kind is not Kind.ACP  # The start files of the other kinds record trust.
+        self.kept_local_config = override_memory(self.launch, profile, self.files)
+        rules = add_permissions(rules, self.kept_local_config, spec.start_directory, allows=False)
         if rules := add_permissions(rules, spec.trusted_config, spec.start_directory, allows=is_trusted):
             self.launch.add(profile.options.user_rules, data=rules)
             self.launch.warnings += warn_of_replaced_rules(spec, profile)

@@ -89,10 +89,10 @@ def _format_settings(
 ) -> dict[str, ProjectFile]:
     if layout.format != "prefix_rules":
         return {"settings.json": ProjectFile(json.dumps(entries).encode())}
-    return {"config.toml": ProjectFile(format_toml_file(merge_config(_read_config(session, layout), entries)).encode())}
+    return {"config.toml": ProjectFile(format_toml_file(merge_config(read_config(session, layout), entries)).encode())}
 
 
-def _read_config(session: SessionFiles, layout: SettingsLayout) -> dict[str, Any]:
+def read_config(session: SessionFiles, layout: SettingsLayout) -> dict[str, Any]:
     """Return the session's own `config.toml`, which names its provider. It may be a link to the user's."""
     with suppress(FileNotFoundError, ValueError):
         if linked := session.spec.home_links.get(f"{layout.directory}/config.toml"):

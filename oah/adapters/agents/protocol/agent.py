@@ -36,6 +36,7 @@ from oah.core.dialogue.protocol.program_info import ProgramIdentity
 from oah.core.dialogue.protocol.rules import parse_protocol_rules
 from oah.core.dialogue.protocol.turn import RpcError, TurnEnding, TurnState
 from oah.core.dialogue.protocol.usage import UsageMeter
+from oah.core.dialogue.saved_approvals import are_suspended
 from oah.core.dialogue.terminal.text import strip_escapes
 from oah.core.dialogue.turn_log import REFUSAL_WARNING, TurnLog
 from oah.core.dialogue.user_configuration import OWN_MODE, add_beneath
@@ -180,16 +181,17 @@ class ProtocolAgent(CodingAgent):
 
     def _add_user_settings(self) -> None:
         configuration, layout, keys = self.spec.configuration, self.profile.user_settings, self._rules.user_settings
-        if configuration is None or layout is None or keys is None:
+        if layout is None or keys is None:
             return
-        if configuration.own is not None:
+        if configuration is not None and configuration.own is not None:
             self.launch.add(self.profile.options.own_permissions, configuration.own.mode)
             self.launch.mode = configuration.own.mode if self._rules.protocol == "acp" else OWN_MODE
             return
-        settings = configuration.settings
-        for key in reversed(keys):
-            settings = {key: settings}
-        self.launch.config = add_beneath(self.launch.config, settings, f"{self.spec.home}/{layout.directory}")
+        for source in filter(None, (self.kept_local_config.settings, configuration.settings if configuration else {})):
+            settings = source
+            for key in reversed(keys):
+                settings = {key: settings}
+            self.launch.config = add_beneath(self.launch.config, settings, f"{self.spec.home}/{layout.directory}")
 
     def _await_startup(self, call: Call, deadline: float) -> Json | RpcError:
         while True:
@@ -410,11 +412,12 @@ class ProtocolAgent(CodingAgent):
             facts = replace(facts, status=status, message=ending.error_message, exited=False)
         turn.collector.append_result(ending.reply)
         result = self.finish_turn(monitor, turn.collector, facts)
+        has_outranked_level = turn.has_lasting_approval and are_suspended(self.spec.options)  # Until it restarts.
         return replace(
             result,
             error_code=ending.error_code if result.error_code == self.profile.failed_code else result.error_code,
             exit_code=0 if result.status is TurnStatus.COMPLETED else facts.exit_code,
-            keep_warm=result.keep_warm and self.is_alive(),
+            keep_warm=result.keep_warm and self.is_alive() and not has_outranked_level,
             dropped_bytes=0,  # only standard error goes through the terminal's buffer
             session_ref=self.resume_info.session_ref,
             usage=self.measure_usage(log or TurnLog(), get_object(response)),

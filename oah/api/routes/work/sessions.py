@@ -22,6 +22,7 @@ from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.sessions.session import Session, SessionState
+from oah.core.options import APPROVALS_WITHDRAWN
 from oah.ports.store.types import KeyOutcome, SessionOverview
 from oah.services.access import workspaces
 from oah.services.changes.table import read_sessions
@@ -169,6 +170,8 @@ def update_session(session_id: PathId, body: SessionChanges, api_state: ApiState
     """
     changes = body.changes
     context = api_state.context
+    if changes.pop("withdraw_approvals", False):
+        changes[APPROVALS_WITHDRAWN] = context.clock.now().isoformat()
     found = context.store.sessions.get_session(SessionId(session_id), caller.workspace_id)
     session = sessions.update(context.store, context.broker, found, changes, rules=context.rules, by=caller.actor)
     return json_response(_describe(api_state, session))

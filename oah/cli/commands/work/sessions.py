@@ -40,6 +40,7 @@ from oah.cli.parsing.spec_options import (
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.tasks.interrupted_tasks import list_tasks
 from oah.cli.tasks.task_table import print_next_steps, print_tasks
+from oah.core.model.fields import SESSION_FIELDS, SETTINGS, Update
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -54,6 +55,8 @@ _COLUMNS: Sequence[Column[documents.Session]] = (
     ("AGE", lambda item: format_age(item.get("created_at"))),
     ("TITLE", lambda item: _put_key_first(item, item.get("title") or _shorten(item.get("first_prompt")))),
 )
+
+_FIXED_FIELDS = [name for name, rule in SESSION_FIELDS.items() if rule.update is Update.FIXED]
 
 
 @click.group(cls=AdvisingGroup)
@@ -105,6 +108,36 @@ def fork(connection: Connection, /, session_id: str, *, as_json: bool, **options
         emit_json(created)
     else:
         click.echo(created["id"])
+
+
+@session.command()
+@click.argument("session_id", metavar="SESSION")
+@session_options(without=_FIXED_FIELDS)
+@click.option("--unset", multiple=True, type=click.Choice(SETTINGS), help="Return a setting to its default.")
+@click.option("--withdraw-approvals", is_flag=True, help="Delete the approvals that the agent has saved.")
+@json_option
+@pass_connection
+def update(
+    connection: Connection,
+    /,
+    session_id: str,
+    *,
+    session_spec: Spec,
+    unset: Sequence[str],
+    as_json: bool,
+    **flags: bool,
+) -> None:
+    """Change a session's title, labels or settings. Its conversation and files stay.
+
+    Each option replaces its whole field, so --env and --label must name every entry that should remain. A setting
+    applies to every attempt that starts afterwards, and cannot change while a run is active.
+    """
+    if both := sorted(session_spec.keys() & unset):
+        raise click.UsageError(f"cannot both set and unset {', '.join(both)}")
+    changes = session_spec | dict.fromkeys(unset) | {name: True for name, is_set in flags.items() if is_set}
+    if not changes:
+        raise click.UsageError("name at least one field to change")
+    _report(connection.client.update_session(session_id, **changes), as_json=as_json)
 
 
 @session.command("list")

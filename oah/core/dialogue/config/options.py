@@ -124,6 +124,9 @@ class OptionsTable(Schema):
 
     model: LaunchTable | None = None
     """Selects the model."""
+    reset_model: LaunchTable | None = None
+    """Makes a resumed conversation leave a model that was removed. `{value}` is the model in the program's JSON
+    settings or else `default`, or the provider in its `config.toml`."""
     effort: LaunchTable | None = None
     """Selects the reasoning effort."""
     instructions: LaunchTable | None = None
@@ -158,6 +161,8 @@ class OptionsTable(Schema):
     """Supports `oah exec --permissions own`. `{value}` is the mode in the user's settings."""
     ignore_project: LaunchTable | None = None
     """Makes the program ignore the checkout's settings. `{json}` is a table that marks its directories as untrusted."""
+    ignore_local: LaunchTable | None = None
+    """Makes the program ignore the checkout's `settings.local.json`, in which it saves approvals."""
     ignore_skills: LaunchTable | None = None
     """Hides the checkout's skills, if `ignore_project` does not. `{json}` lists each `path` with `enabled = false`."""
     project_files: Strings = ()
@@ -172,6 +177,8 @@ class OptionsTable(Schema):
         internal |= {
             "own_permissions",
             "ignore_project",
+            "ignore_local",
+            "reset_model",
             "ignore_skills",
             "project_files",
             "default_permissions",

@@ -9,7 +9,7 @@ from typing import Any, cast
 from oah.core.model.fields import SETTING_OPTIONS
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
-from oah.core.options import OWN_PERMISSIONS, PENDING_SETTINGS, Permissions, SessionOptions
+from oah.core.options import APPROVALS_WITHDRAWN, OWN_PERMISSIONS, PENDING_SETTINGS, Permissions, SessionOptions
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.sessions import own_permissions
 
@@ -32,7 +32,7 @@ def find_changes(session: Session, settings: Mapping[str, Any]) -> dict[str, Any
 
 def to_columns(changes: Mapping[str, Any]) -> dict[str, Any]:
     """Return the changed settings as `SessionStore.update_session` takes them. Raises InvalidRequest."""
-    options = {name: changes[name] for name in SETTING_OPTIONS if name in changes}
+    options = {name: changes[name] for name in (*SETTING_OPTIONS, APPROVALS_WITHDRAWN) if name in changes}
     options |= own_permissions.plan_change(changes)
     columns: dict[str, Any] = {"options": options} if options else {}
     if "env" in changes:
