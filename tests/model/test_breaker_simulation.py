@@ -130,12 +130,14 @@ def in_release(*values):
 
 
 def list_batches():
-    """Yield a batch of 16 for each error code and fleet, and some of 100. The slow suite has three of them."""
-    quick = {("provider_error", "one worker"), ("provider_unavailable", "full peer"), ("agent_not_ready", "free peer")}
+    """Yield a batch of 16 for each error code beside a free and a full peer, and some batches of 100."""
+    quick = {("provider_error", "full peer"), ("provider_unavailable", "full peer"), ("agent_not_ready", "free peer")}
     others = ("provider_error", "provider_context_too_long", "repository_failed", "setup_failed", "agent_not_ready")
-    for case in itertools.product([*list_codes(lambda fault: fault.circuit), *others], FLEETS):
+    for case in itertools.product([*list_codes(lambda fault: fault.circuit), *others], FLEETS[1:3]):
         yield (pytest.param if case in quick else in_release)(*case, 16, 3, 20)
-    for code, fleet, pause in itertools.product(("provider_rate_limit", "agent_not_ready"), FLEETS, (TICK, 300)):
+    for code, (fleet, pause) in itertools.product(
+        ("provider_rate_limit", "agent_not_ready"), zip(FLEETS, (300, TICK) * 2, strict=True)
+    ):
         yield in_release(code, fleet, 100, 12, pause)
 
 

@@ -272,6 +272,10 @@ class RecoveryStore(Protocol):
         """Return the given workers that have begun a shutdown, or a drain that was not cancelled."""
         ...
 
+    def count_recoveries(self, workers: Collection[WorkerId]) -> Mapping[tuple[WorkerId, str], int]:
+        """Count the runs that were recovered from lost workers, by worker and decision. Old endings are left out."""
+        ...
+
     def filter_workers_that_took_last_attempts(self, workers: Collection[WorkerId]) -> set[WorkerId]:
         """Return the given workers that lost a run which is unfinished and has no recovery attempts left."""
         ...

@@ -1,19 +1,24 @@
-"""Remove the Redis keys of departed workers once they own no sessions in SQL."""
+"""Log the loss of workers, and remove their Redis keys, once they own no sessions in SQL."""
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass
 
+from oah.core.model.runs.run import RecoveryState
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.protocol import OwnerStore
+from oah.ports.store.protocol import OwnerStore, RecoveryStore
 from oah.ports.telemetry import Telemetry
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerCleanup:
-    """Removes departed workers, keeping any that recovery may still need."""
+    """Removes lost workers, keeping any that recovery may still need. A worker that stops in order removes itself."""
 
     store: OwnerStore
+    recovery: RecoveryStore
     broker: Broker
     telemetry: Telemetry
 
@@ -24,7 +29,15 @@ class WorkerCleanup:
             return 0
         owning = {row.worker_id for row in self.store.list_owners_by_worker(departed)}
         gone = [worker_id for worker_id in departed if worker_id not in owning]
+        recovered = self.recovery.count_recoveries(set(gone)) if gone else {}
         for worker_id in gone:
             self.broker.deregister_worker(worker_id)
+            counts = {state.value: recovered.get((worker_id, state.value), 0) for state in RecoveryState}
+            log.warning(
+                "worker %s was lost with %d run(s)",
+                worker_id,
+                sum(counts.values()),
+                extra={"worker": worker_id, **counts},
+            )
         self.telemetry.count("oah_reconcile_repairs_total", len(gone), repair="stale_key")
         return len(gone)

@@ -14,7 +14,7 @@ from datetime import timedelta
 
 from oah.core.model.fleet.drain import AtDeadline
 from oah.core.model.fleet.worker import WorkerCheck
-from oah.core.model.runs.error_owners import Owner, get_fault
+from oah.core.model.runs.error_owners import get_fault
 from oah.core.model.runs.run import Outcome, Run, RunError, RunStatus
 from oah.core.model.runs.timeout import TimeoutReason
 from oah.errors import AgentError, LeaseError, OahError, Unavailable
@@ -218,21 +218,11 @@ def describe_error(error: OahError) -> str:
     return f"{error.message}; {error.hint}" if error.hint else error.message
 
 
-def log_failure(started: StartedRun, code: str, message: str, *, is_returned: bool) -> None:
-    """Log a failed attempt. A task's own failure omits the message, which may quote its output."""
+def log_return(started: StartedRun, code: str, message: str) -> None:
+    """Log the error of an attempt that a breaker returns to the queue, because the run keeps no record of it."""
     run = started.run
-    is_own = get_fault(code).owner is Owner.TASK
-    log.log(
-        logging.INFO if is_own else logging.WARNING,
-        "run %s, attempt %d, failed with %s%s (session %s, workspace %s, lane %s)%s",
-        run.id,
-        run.attempt,
-        code,
-        " and returns to the queue" if is_returned else "",
-        run.session_id,
-        run.workspace_id,
-        started.session.lane,
-        "" if is_own else f": {message[:300]!r}",
+    log.warning(
+        "run %s, attempt %d, failed with %s and returns to the queue: %r", run.id, run.attempt, code, message[:300]
     )
 
 

@@ -270,16 +270,18 @@ def test_caps_of_sql_reach_the_broker(make_world: MakeWorld) -> None:
     world.broker.set_workspace_limits(epoch, [WorkspaceLimit(workspace.id, 1, None)])
 
 
-def test_departed_worker_is_pruned_only_after_recovery(make_world: MakeWorld) -> None:
+def test_departed_worker_is_logged_and_pruned_only_after_recovery(make_world: MakeWorld, caplog) -> None:
     world = make_world()
     world.submit(world.sessions[0])
     world.workers["w1"].claim()
     world.workers["w1"].start()
     gone = world.workers["w1"].id
     world.redis.client.zadd("oah:{g}:workers", {gone: 1})
-    forget = WorkerCleanup(world.store.owners, world.broker, RecordingTelemetry())
+    forget = WorkerCleanup(world.store.owners, world.store.recovery, world.broker, RecordingTelemetry())
     assert world.broker.list_expired_workers() == [gone]
     assert forget() == 0
     world.kill("w1", known_dead=True)
-    assert forget() == 1
+    assert (forget(), forget()) == (1, 0)
     assert world.broker.list_expired_workers() == []
+    [line] = [each for each in caplog.records if "was lost with 1 run(s)" in each.getMessage()]
+    assert (line.worker, line.requeued, line.failed, line.quarantined) == (gone, 1, 0, 0)

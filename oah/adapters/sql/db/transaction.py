@@ -21,6 +21,7 @@ from oah.adapters.sql.db.constant import BulkInsert, Statement, build_upsert
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.portable import COUNT_EVENTS, LOCK_SESSIONS
 from oah.adapters.sql.db.rows import to_datetime
+from oah.adapters.sql.db.run_log import RunDecision, log_decision
 from oah.adapters.sql.db.statements import SessionQueueState, Statements
 from oah.adapters.sql.db.usage_metrics import RecordedUsage, count_usage
 from oah.adapters.sql.schema.runs import run_events, run_steps, sessions, workspace_counters
@@ -116,7 +117,7 @@ class Repository:
             transaction = Transaction(self._database, connection, sorted(set(sessions_to_lock)))
             yield transaction
             transaction.write_counts()
-        self._count_committed(transaction)
+        self._report_committed(transaction)
 
     @contextmanager
     def _hot_transaction(
@@ -133,15 +134,17 @@ class Repository:
             transaction = HotTransaction(sql, self._database.part, ids if reads_sessions else ())
             yield transaction
             transaction.write_counts()
-        self._count_committed(transaction)
+        self._report_committed(transaction)
 
-    def _count_committed(self, transaction: HotTransaction) -> None:
+    def _report_committed(self, transaction: HotTransaction) -> None:
         for (kind, action), total in transaction.dead_letter_counts.items():
             self._telemetry.count("oah_dead_letters_total", total, kind=kind, what=action)
         for status, run_class in transaction.ended_runs:
             self._telemetry.count("oah_runs_settled_total", status=status, class_=run_class)
         for recorded in transaction.recorded_usage:
             count_usage(self._telemetry, recorded)
+        for decision in transaction.decisions:
+            log_decision(decision)
 
 
 class HotTransaction:
@@ -155,6 +158,8 @@ class HotTransaction:
         """Dead letter counts by kind and action, reported to telemetry after the commit."""
         self.ended_runs: list[tuple[RunStatus, str]] = []
         """Status and class of the runs that this transaction ended, reported to telemetry after the commit."""
+        self.decisions: list[RunDecision] = []
+        """Failures, recoveries and requeues, logged after the commit."""
         self.recorded_usage: list[RecordedUsage] = []
         """Additions to the usage totals, reported to telemetry after the commit."""
         self.queued_deltas: Counter[WorkspaceId] = Counter()
@@ -288,6 +293,7 @@ class Savepoint:
             transaction.dead_letter_counts.copy(),
         )
         self._ended_count = len(transaction.ended_runs)
+        self._decision_count = len(transaction.decisions)
         self._usage_count = len(transaction.recorded_usage)
         self._nested = transaction.connection.begin_nested()
 
@@ -299,6 +305,7 @@ class Savepoint:
         """Undo the row and counter changes made since the savepoint."""
         self._nested.rollback()
         del self._transaction.recorded_usage[self._usage_count :]
+        del self._transaction.decisions[self._decision_count :]
         del self._transaction.ended_runs[self._ended_count :]
         self._transaction.queued_deltas, self._transaction.dead_letter_counts = (
             self._queued_deltas,

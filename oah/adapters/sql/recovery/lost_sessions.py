@@ -171,7 +171,7 @@ def _requeue(transaction: Transaction, lost: Sequence[_LostRun]) -> list[int]:
     changes = []
     for each in lost:
         data = {"reason": each.write.reason, "position": each.run.position, "recovered": True}
-        changes.append(transitions.RunTransition(each.run, data, each.build_columns(timestamp)))
+        changes.append(transitions.RunTransition(each.run, data, each.build_columns(timestamp), each.write.strategy))
     columns = {"error_code": None, "error_message": None, "queued_at": now(), "dispatched_epoch": ""}
     return transitions.requeue(transaction, changes, StartReason.RECOVERED, **columns)
 
@@ -192,7 +192,7 @@ def _fail(transaction: Transaction, lost: Sequence[_LostRun]) -> list[int]:
         summary = error.message if write.error else "its worker was lost"
         columns.update(error_code=error.code, error_message=error.message)
         data = {"error": {"code": error.code, "message": summary}, **each.data}
-        changes.append(transitions.RunTransition(run, data, columns))
+        changes.append(transitions.RunTransition(run, data, columns, write.strategy))
     return transitions.end(transaction, changes, RunStatus.FAILED)
 
 
@@ -203,7 +203,7 @@ def _cancel(transaction: Transaction, lost: Sequence[_LostRun]) -> list[int]:
             "by": each.run.cancel_requested_by or each.write.by,
             "reason": each.run.stop_reason or each.write.reason,
         }
-        changes.append(transitions.RunTransition(each.run, data))
+        changes.append(transitions.RunTransition(each.run, data, strategy=each.write.strategy))
     return transitions.end(transaction, changes, RunStatus.CANCELLED)
 
 

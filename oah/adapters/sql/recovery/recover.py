@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Sequence
+from datetime import timedelta
 
 from sqlalchemy import exists, func, insert, literal, select, text
 from sqlalchemy.exc import IntegrityError
@@ -30,6 +32,7 @@ _SHUTDOWN = "shutdown"
 The row is inserted with `taken_at` set, so that no worker receives it as a command.
 """
 
+_RECENT_ENDINGS = timedelta(hours=1)
 _NEWEST_EPOCH = select(dispatch_epochs.c.id).order_by(dispatch_epochs.c.number.desc()).limit(1)
 
 
@@ -61,6 +64,14 @@ class RecoveryRepository(Repository):
         latest = {row.worker_id: row.kind for row in rows}
         stopping = {row.worker_id for row in rows if row.kind == _SHUTDOWN}
         return {WorkerId(each) for each, kind in latest.items() if each in stopping or kind == CommandKind.DRAIN}
+
+    def count_recoveries(self, workers: Collection[WorkerId]) -> Counter[tuple[WorkerId, str]]:
+        with self._database.read() as connection:
+            since = connection.execute(select(now())).scalar_one() - _RECENT_ENDINGS
+            is_recent = runs.c.ended_at.is_(None) | (runs.c.ended_at > since)
+            records = connection.scalars(select(runs.c.recovery).where(text(RECOVERED), is_recent)).all()
+        entries = (entry for each in records for entry in (each or {}).get("history") or ())
+        return Counter((each["worker"], each.get("decision", "")) for each in entries if each.get("worker") in workers)
 
     def filter_workers_that_took_last_attempts(self, workers: Collection[WorkerId]) -> set[WorkerId]:
         # The newest history entry in a run's recovery record names the lost worker.

@@ -16,6 +16,7 @@ from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.database import RunSignal
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.rows import RUN_COLUMNS, SESSION_COLUMNS, decode_json, run_from_row, session_from_row
+from oah.adapters.sql.db.run_log import RunDecision
 from oah.adapters.sql.db.statements import (
     ClaimRow,
     FencedRow,
@@ -29,7 +30,7 @@ from oah.adapters.sql.db.transaction import HotTransaction, Repository, Transact
 from oah.adapters.sql.pauses import find_paused_sessions
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.retries import defer_due_time, queue_retries
-from oah.adapters.sql.runs.runs import find_fenced_run
+from oah.adapters.sql.runs.runs import find_fenced_run, find_fenced_runs, load_runs
 from oah.adapters.sql.runs.steps import find_open_question
 from oah.adapters.sql.runs.uploads import delete_written_uploads
 from oah.adapters.sql.schema.runs import (
@@ -42,7 +43,7 @@ from oah.adapters.sql.schema.runs import (
 )
 from oah.adapters.sql.usage import AttemptLedger
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
-from oah.core.model.runs.run import Run, RunStatus, StartReason, StopReason
+from oah.core.model.runs.run import Outcome, Run, RunError, RunStatus, StartReason, StopReason
 from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.home import session_home_from_dict
 from oah.errors import InvalidRequest, RequestError
@@ -66,6 +67,8 @@ from oah.ports.store.runs.questions import TERMINAL_ACTOR
 from oah.ports.store.types import DeferredRun
 
 log = logging.getLogger(__name__)
+
+_FAILURES = (RunStatus.FAILED, RunStatus.TIMED_OUT)
 HOLDS_INDEX = SESSION_COLUMNS.index("holds")
 WORKSPACE_INDEX = SESSION_COLUMNS.index("workspace_id")
 HOME_INDEX = SESSION_COLUMNS.index("home")
@@ -357,12 +360,22 @@ def _retry_or_end(
     queued = queue_retries(transaction, requests)
     retries = {index: queued.pop(each.fence) for index, each in enumerate(settlements) if each.fence in queued}
     left = [settlement for index, settlement in enumerate(settlements) if index not in retries]
+    failed = {each.fence: each.outcome for each in left if each.outcome.status in _FAILURES}
+    active = find_fenced_runs(transaction, failed) if failed else {}
+    transaction.decisions += [_describe_failure(run, run.worker_id, failed[fence]) for fence, run in active.items()]
     ended = iter(_apply_settlements(transaction.hot, left) if left else ())
     done = [
         FencedRow(RunStatus.QUEUED, retries[index].number) if index in retries else next(ended)
         for index in range(len(settlements))
     ]
     return done, {index: retry.due for index, retry in retries.items()}
+
+
+def _describe_failure(run: Run, worker_id: WorkerId | None, outcome: Outcome) -> RunDecision:
+    error = outcome.error or RunError(outcome.status.value, "")
+    return RunDecision(
+        run=run, worker_id=worker_id, decision=outcome.status.value, reason=error.code, message=error.message
+    )
 
 
 def _apply_settlements(sql: Statements, settlements: Sequence[Settlement]) -> list[FencedRow]:
@@ -438,7 +451,7 @@ def sanitize_exit_code(exit_code: int | None) -> int | None:
 def _resolve_settle_outcome(transaction: Transaction, settlement: Settlement) -> RunTransitionResult:
     fence = settlement.fence
     row = transaction.connection.execute(
-        select(runs.c.status, runs.c.attempt, runs.c.voided, run_attempts.c.outcome)
+        select(runs.c.status, runs.c.attempt, runs.c.voided, run_attempts.c.outcome, run_attempts.c.worker_id)
         .join(run_attempts, (run_attempts.c.run_id == runs.c.id) & (run_attempts.c.attempt == fence.attempt))
         .where(runs.c.id == fence.run_id, runs.c.session_id == fence.session_id)
     ).first()
@@ -453,6 +466,11 @@ def _resolve_settle_outcome(transaction: Transaction, settlement: Settlement) ->
         status=RunStatus(row.status),
         voided=bool(row.voided),
     )
+    if applied and settlement.outcome.status in _FAILURES:  # The commit's lost reply kept its line from being logged.
+        [run] = load_runs(transaction.connection, runs.c.id == fence.run_id)
+        failure = _describe_failure(run, row.worker_id, settlement.outcome)
+        is_retried = row.status != row.outcome
+        transaction.decisions.append(replace(failure, decision="requeued", strategy="retry") if is_retried else failure)
     if applied and settlement.retry is not None:
         return replace(found, due=defer_due_time(transaction, fence)())
     return found

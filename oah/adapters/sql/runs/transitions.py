@@ -1,4 +1,4 @@
-"""Change the status of runs, together with their events, queue counters, metrics and session closing.
+"""Change the status of runs, together with their events, queue counters, metrics, log lines and session closing.
 
 Every status change is made here, except for the start and settle statements that each dialect tunes for dispatch. The
 caller locks the sessions, reads the runs under those locks and decides which change applies.
@@ -16,14 +16,16 @@ from sqlalchemy import or_, select, update
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.portable import UPDATE_RUN
 from oah.adapters.sql.db.rows import decode_holds
+from oah.adapters.sql.db.run_log import RunDecision
 from oah.adapters.sql.db.transaction import HotTransaction, NewEvent, Transaction
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.event import EventType
-from oah.core.model.runs.run import OrderMode, Run, RunStatus, StartReason, StopReason
+from oah.core.model.runs.run import OrderMode, RecoveryState, Run, RunStatus, StartReason, StopReason
 from oah.core.model.sessions.backoff import is_held_for_retry
 from oah.core.model.sessions.session import HoldReason, SessionState
 
+_STRATEGIES = {StartReason.RETRIED: "retry", StartReason.REQUEUED: "manual", StartReason.RELEASED: "release"}
 _NO_OWNER = dict.fromkeys(("worker_id", "claim_token"))
 _NOT_STARTED = dict.fromkeys(("started_at", "ended_at", "cancel_requested_at", "cancel_requested_by", "stop_reason"))
 
@@ -36,11 +38,13 @@ class RunTransition:
         run: The run before the transition.
         data: Data of the transition's event.
         columns: Values for this run's row.
+        strategy: The recovery strategy, if the run has lost its worker.
     """
 
     run: Run
     data: Mapping[str, Any]
     columns: Mapping[str, Any] = field(default_factory=dict)
+    strategy: str | None = None
 
 
 def end(transaction: Transaction, changes: Sequence[RunTransition], status: RunStatus, **columns: Any) -> list[int]:
@@ -48,6 +52,8 @@ def end(transaction: Transaction, changes: Sequence[RunTransition], status: RunS
     values = {**_NO_OWNER, "deferred": False, "ended_at": now(), **columns}
     numbers = _apply(transaction, changes, status, EventType(f"run.{status}"), values)
     transaction.ended_runs += [(status, change.run.run_class) for change in changes]
+    logged = (each for each in changes if status is not RunStatus.CANCELLED or each.strategy)
+    transaction.decisions += [_describe_end(each, status) for each in logged]
     close_empty_sessions(transaction, {change.run.session_id for change in changes})
     return numbers
 
@@ -58,7 +64,34 @@ def requeue(
     """Return active or finished runs to the queue and return their event numbers."""
     kind = EventType.RUN_RELEASED if reason is StartReason.RELEASED else EventType.RUN_QUEUED
     values = {**_NO_OWNER, **_NOT_STARTED, "queued_reason": reason, **columns}
+    transaction.decisions += [_describe_requeue(each, reason) for each in changes]
     return _apply(transaction, changes, RunStatus.QUEUED, kind, values)
+
+
+def _describe_end(change: RunTransition, status: RunStatus) -> RunDecision:
+    is_quarantined = change.columns.get("recovery_state") == RecoveryState.QUARANTINED
+    return RunDecision(
+        run=change.run,
+        worker_id=change.run.worker_id,
+        decision="quarantined" if is_quarantined else status.value,
+        strategy=change.strategy or "none",
+        reason=str(change.data.get("reason") or change.data.get("error", {}).get("code", status.value)),
+        is_recovery=change.strategy is not None,
+    )
+
+
+def _describe_requeue(change: RunTransition, reason: StartReason) -> RunDecision:
+    # A manual requeue's own reason is an operator's free text, which the audit log has.
+    cause = "manual_requeue" if reason is StartReason.REQUEUED else change.data.get("reason", reason.value)
+    return RunDecision(
+        run=change.run,
+        worker_id=change.run.worker_id,
+        decision="requeued",
+        strategy=change.strategy or _STRATEGIES[reason],
+        reason=change.columns.get("error_code") or cause,
+        message=change.columns.get("error_message"),
+        is_recovery=change.strategy is not None,
+    )
 
 
 def wait(transaction: HotTransaction, run: Run, data: Mapping[str, Any]) -> int:

@@ -17,7 +17,7 @@ from oah.core.options import RunOptions
 
 
 class RunStatus(StrEnum):
-    """Status of a run. The transitions are listed in `core/lifecycle.py`."""
+    """Status of a run."""
 
     QUEUED = "queued"
     RUNNING = "running"
