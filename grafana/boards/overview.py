@@ -34,6 +34,7 @@ _PROBLEM_TEXTS = {
     "dead_letters": "Messages could not be delivered",
     "broker_unavailable": "Redis is unavailable",
     "no_leader": "No controller leads",
+    "stalled_schedule": "A schedule produces no runs",
     "wake_chain": "Sessions keep waking each other",
     "unknown": "Unknown: no leader reports problems",
 }

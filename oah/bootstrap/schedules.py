@@ -12,8 +12,11 @@ from oah.ports.store.protocol import SubmitLimits
 from oah.runtime.duties import Duty, DutyThread
 from oah.services.changes.firings import build_firings
 from oah.services.changes.submitter import ChangeSubmitter
+from oah.services.schedules.clock_steps import NextTimeCorrector
 from oah.services.schedules.definitions import ScheduleService
 from oah.services.schedules.scheduler import CronScheduler
+
+_CORRECT_EVERY = timedelta(seconds=30)
 
 
 def build_scheduler(resources: ProcessResources) -> CronScheduler:
@@ -45,8 +48,9 @@ def build_scheduler(resources: ProcessResources) -> CronScheduler:
 
 
 def declare_schedule_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
-    """Declare the duty that fires due schedules."""
+    """Declare the duties that fire due schedules and correct their next times."""
     fire = build_scheduler(resources)
+    correct = NextTimeCorrector(resources.store.firings, fire.service.times, resources.telemetry)
     thread = DutyThread("schedules", is_essential=True)
     return [
         Duty(
@@ -54,5 +58,6 @@ def declare_schedule_duties(resources: ProcessResources, rules: ControllerConfig
             lambda progress: timedelta(0) if fire(progress) else None,
             every=rules.schedules_every,
             thread=thread,
-        )
+        ),
+        Duty("correct_schedules", lambda _: correct(), every=_CORRECT_EVERY, thread=thread),
     ]

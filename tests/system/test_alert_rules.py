@@ -31,6 +31,7 @@ FAULTS = {
     "OahRepositoryUnavailable": problem("repository_outage"),
     "OahRunsSilent": problem("silent_runs"),
     "OahWorkspaceFlood": problem("flood"),
+    "OahScheduleStalled": problem("stalled_schedule"),
     "OahWakeChain": problem("wake_chain"),
     "OahDatabaseLoginRefused": {'oah_sql_errors_total{kind="login_refused"}': "0+1"},
     "OahStartBudgetBurn": {"oah_pool_oldest_wait_seconds": "90 0+0x18 " * 21 + "0+0"},

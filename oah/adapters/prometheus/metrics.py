@@ -489,6 +489,9 @@ _EXTERNAL_IO = (
         "Schedule firings, by outcome (leader)",
         outcome=of("submitted", "skipped", "missed", "refused"),
     ),
+    counter(
+        "oah_schedule_corrections_total", "Next times of schedules that were moved back after a clock step (leader)"
+    ),
     gauge(
         "oah_watched_repositories",
         "Watched repositories, by the result of their last poll (leader)",

@@ -14,6 +14,7 @@ from oah.core.model.fleet.problem import DetectedProblem, HeldRuns, ProblemKind,
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.monitoring import problems as policy
 from oah.core.policy.monitoring.problems import format_command
+from oah.core.policy.monitoring.stalled_schedules import find_stalled_schedules
 from oah.core.policy.monitoring.wait_reasons import WaitCode, format_withdrawals
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
@@ -54,6 +55,7 @@ def list_problems(
         *map(policy.describe_quarantine, facts.quarantined),
         *map(policy.describe_dead_letters, facts.dead_letters),
         *policy.find_wake_chains(facts.wake_chains),
+        *find_stalled_schedules(facts.schedules, facts.now),
         *_find_stalls(queues, facts.now),
         *(_find_unserved_lanes(queues, state, facts.now) if workspace_id is None else ()),
     ]

@@ -22,6 +22,7 @@ from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.schedule import Firing, FiringOutcome, Overlap, Schedule
 from oah.core.model.sessions.session import SessionState
 from oah.core.policy.access import admission
+from oah.core.policy.monitoring.stalled_schedules import find_stalled_schedules
 from oah.core.policy.runs.schedules import ScheduleRules
 from oah.errors import Conflict, LimitReached, NotFound, Unavailable
 from oah.ports.store.protocol import RunFilter, SubmitLimits
@@ -30,6 +31,7 @@ from oah.ports.telemetry import NullTelemetry
 from oah.services.changes.firings import build_firings
 from oah.services.changes.submitter import ChangeSubmitter
 from oah.services.schedules import scheduler as fire_service
+from oah.services.schedules.clock_steps import NextTimeCorrector
 from oah.services.schedules.definitions import ScheduleRequest, ScheduleService
 from oah.services.schedules.scheduler import CronScheduler
 from tests.support.harnesses.store_driver import StoreDriver
@@ -523,3 +525,94 @@ def test_concurrent_skewed_leaders_fire_once(
     assert gaps == {timedelta(seconds=1)}
     runs = Counter(run.id for run in store_driver.store.runs.list_runs(RunFilter(limit=500)).items)
     assert runs == Counter(each.run_id for each in submitted)
+
+
+def record_firing(store_driver, schedule, fire_at, outcome, *, next_at):
+    """Leave what the scheduler records for one fire time, without a run."""
+    current = store_driver.store.schedules.get_schedule(schedule.id, None)
+    firing = Firing(schedule_id=schedule.id, fire_at=fire_at, outcome=outcome)
+    assert store_driver.store.firings.fire(current, [firing], due=None, next_at=next_at, limits=SubmitLimits(), keep=9)
+
+
+def correct_next_time(store_driver, schedule):
+    NextTimeCorrector(store_driver.store.firings, CronSimTimes(), NullTelemetry())()
+    return store_driver.store.schedules.get_schedule(schedule.id, None).next_at
+
+
+def daily_request(**more):
+    """Return a schedule whose fire time is about twelve hours away."""
+    return schedule_request(cron=f"0 {(datetime.now(UTC).hour + 12) % 24} * * *", **more)
+
+
+@pytest.mark.parametrize(
+    ("premature", "stored_day", "expected_day", "kept"),
+    [
+        ({}, 0, 0, []),
+        ({}, 40, 0, []),
+        ({0: FiringOutcome.MISSED, 40: FiringOutcome.SUBMITTED}, 41, 0, [FiringOutcome.SUBMITTED]),
+        ({0: FiringOutcome.SKIPPED}, 1, 0, []),
+        ({0: FiringOutcome.SUBMITTED}, 1, 1, [FiringOutcome.SUBMITTED]),
+        ({0: FiringOutcome.SUBMITTED, 1: FiringOutcome.REFUSED}, 2, 1, [FiringOutcome.SUBMITTED]),
+    ],
+)
+def test_next_time_returns_to_the_first_without_a_run_after_a_clock_step(
+    store_driver, scheduler, premature, stored_day, expected_day, kept
+):
+    made = scheduler().create(daily_request(), by="someone")
+    ahead = made.next_at + timedelta(days=stored_day)
+    store_driver.store.schedules.update_schedule(made.id, None, {"next_at": ahead}, by="test")
+    for day, outcome in premature.items():
+        record_firing(store_driver, made, made.next_at + timedelta(days=day), outcome, next_at=ahead)
+    for _ in range(2):
+        assert correct_next_time(store_driver, made) == made.next_at + timedelta(days=expected_day)
+    assert outcomes(store_driver, made) == kept
+
+
+def test_correction_gives_way_to_an_update_and_never_makes_a_schedule_due(store_driver, scheduler):
+    made = scheduler().create(daily_request(), by="someone")
+    now, [stored] = store_driver.store.firings.list_next_firings()
+    assert not store_driver.store.firings.move_back(stored, to=now - timedelta(seconds=1))
+    scheduler().update(made.id, None, {"cron": "0 0 1 1 *"}, by="somebody else")
+    assert not store_driver.store.firings.move_back(stored, to=now + timedelta(hours=1))
+
+
+def test_run_from_a_clock_step_does_not_hide_the_unfinished_previous_run(store_driver, scheduler):
+    made = scheduler().create(daily_request(), by="someone")
+    premature = scheduler().prepare_firing(made, made.next_at + timedelta(days=40), by="test")
+    store_driver.store.firings.fire(made, [], due=premature, next_at=made.next_at, limits=SubmitLimits(), keep=9)
+    unfinished = scheduler().trigger("nightly", None, by="someone").run_id
+    overdue(store_driver, made)
+    assert [each.previous for each in store_driver.store.firings.list_due_schedules(limit=9)[1]] == [unfinished]
+
+
+def list_stalls(store_driver, workspace=None):
+    facts = store_driver.store.problems.read_facts(workspace)
+    return [(each.culprit, each.cause, each.runs) for each in find_stalled_schedules(facts.schedules, facts.now)]
+
+
+@pytest.mark.parametrize("cure", ["trigger", "pause", "update"])
+def test_refused_firing_is_a_problem_until_the_schedule_runs_or_changes(store_driver, scheduler, cure):
+    service = scheduler()
+    made = service.create(schedule_request(), by="someone")
+    assert list_stalls(store_driver) == []
+    overdue(store_driver, made)
+    fire(replace(service, limits=SubmitLimits(queued_per_session=0, queued_per_workspace=0)))
+    assert list_stalls(store_driver) == [("nightly", "refused", 1)]
+    assert list_stalls(store_driver, "another") == []
+    if cure == "trigger":
+        service.trigger("nightly", None, by="someone")
+    else:
+        store_driver.behind.query("UPDATE schedule_firings SET at = fire_at")  # Times can tie otherwise.
+        service.update(made.id, None, {"paused": True} if cure == "pause" else {"cron": "0 0 1 1 *"}, by="someone")
+    assert list_stalls(store_driver) == []
+
+
+def test_problem_counts_the_firings_since_the_last_run(store_driver, scheduler):
+    made = scheduler().create(daily_request(), by="someone")
+    history = {-5: "missed", -4: "submitted", -3: "skipped", -2: "skipped", -1: "skipped", 40: "submitted"}
+    seen = []
+    for day, outcome in history.items():
+        fire_at = made.next_at + timedelta(days=day)
+        record_firing(store_driver, made, fire_at, FiringOutcome(outcome), next_at=made.next_at)
+        seen.append(list_stalls(store_driver))
+    assert seen == [[("nightly", "missed", 1)], [], [], [], *[[("nightly", "skipped", 3)]] * 2]

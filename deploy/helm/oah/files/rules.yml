@@ -526,6 +526,14 @@ groups:
           summary: "Session {{ $labels.culprit }} is in a chain of agents that keep waking each other"
           runbook_url: docs/how-to/runbooks.md#oahwakechain
           dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+      - alert: OahScheduleStalled
+        expr: oah:problems{kind="stalled_schedule"}
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Schedule {{ $labels.culprit }} in workspace {{ $labels.workspace }} produces no runs"
+          runbook_url: docs/how-to/runbooks.md#oahschedulestalled
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       # The wait for a slot, unless its cause is a flood, mostly silent runs, or workers that all take no runs.
       - record: oah:unexplained_wait_seconds
         expr: |

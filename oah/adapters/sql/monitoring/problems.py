@@ -13,6 +13,7 @@ from oah.adapters.sql.breakers.rows import IS_OPEN, read_breakers, read_held_run
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.wake_chains import read_wake_chains
+from oah.adapters.sql.schedules.fruitless import read_fruitless_firings
 from oah.adapters.sql.schema.expressions import LAST_WORKER
 from oah.adapters.sql.schema.fleet import breakers
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters
@@ -79,6 +80,7 @@ class ProblemRepository(Repository):
                 quarantined=_read_quarantine(connection, workspace_id),
                 dead_letters=[Tally(**row) for row in connection.execute(letters).mappings()],
                 wake_chains=read_wake_chains(connection, workspace_id, timestamp - WINDOW),
+                schedules=read_fruitless_firings(connection, workspace_id, timestamp),
                 backlog=_read_backlog(connection, workspace_id),
             )
 

@@ -20,11 +20,11 @@ from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schedules.definitions import audit_schedule, schedule_from_row
 from oah.adapters.sql.schema.fleet import FIRING, schedule_firings, schedules
 from oah.core.model.ids import RunId
-from oah.core.model.runs.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
+from oah.core.model.runs.schedule import WITH_RUN, Firing, FiringOutcome, Schedule, build_refused_firing
 from oah.errors import NotFound, RequestError
 from oah.ports.store.changes import DueChange
 from oah.ports.store.protocol import AcceptedRun, SubmitLimits
-from oah.ports.store.runs.schedules import DueRun, DueSchedule, FireResult
+from oah.ports.store.runs.schedules import DueRun, DueSchedule, FireResult, NextFiring
 
 
 class FiringRepository(Repository):
@@ -51,6 +51,25 @@ class FiringRepository(Repository):
             found = decode_readable(schedule_from_row, connection.execute(statement).mappings())
             at = to_datetime(to_optional_datetime(connection.execute(select(now())).scalar_one()))
             return at, [DueSchedule(each, _find_last_run(connection, each.id)) for each in found]
+
+    def list_next_firings(self) -> tuple[datetime, list[NextFiring]]:
+        columns = (schedules.c.name, schedules.c.cron, schedules.c.timezone, schedules.c.next_at)
+        statement = select(schedules.c.id.label("schedule_id"), *columns).where(text(FIRING))
+        with self._database.read() as connection:
+            found = [NextFiring(**row) for row in connection.execute(statement).mappings()]
+            return connection.execute(select(now())).scalar_one(), found
+
+    def move_back(self, stored: NextFiring, *, to: datetime) -> bool:
+        unchanged = update(schedules).filter_by(
+            id=stored.schedule_id, cron=stored.cron, timezone=stored.timezone, next_at=stored.next_at
+        )
+        firing = schedule_firings.c
+        premature = (firing.schedule_id == stored.schedule_id, firing.fire_at > now(), firing.outcome.not_in(WITH_RUN))
+        with self._database.write() as connection:
+            if connection.execute(unchanged.where(now() < to).values(next_at=to)).rowcount != 1:
+                return False
+            connection.execute(delete(schedule_firings).where(*premature))
+            return True
 
     def fire(
         self,
@@ -183,9 +202,11 @@ def _trim_history(connection: Connection, schedule: Schedule, keep: int) -> None
 
 
 def _find_last_run(connection: Connection, schedule_id: str) -> RunId | None:
+    """Return the run of the latest past firing. A run from a time when the clock was ahead must not hide it."""
     statement = (
         select(schedule_firings.c.run_id)
         .where(schedule_firings.c.schedule_id == schedule_id, schedule_firings.c.run_id.is_not(None))
+        .where(schedule_firings.c.fire_at <= now())
         .order_by(schedule_firings.c.fire_at.desc())
         .limit(1)
     )

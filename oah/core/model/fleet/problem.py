@@ -24,6 +24,7 @@ class ProblemKind(StrEnum):
     STALLED_SESSION = "stalled_session"
     SILENT_RUNS = "silent_runs"
     QUARANTINE = "quarantine"
+    STALLED_SCHEDULE = "stalled_schedule"
     WAKE_CHAIN = "wake_chain"
     FLOOD = "flood"
     LONG_WAITS = "long_waits"

@@ -37,6 +37,10 @@ class FiringOutcome(StrEnum):
     """The schedule was triggered manually."""
 
 
+WITH_RUN = (FiringOutcome.SUBMITTED, FiringOutcome.TRIGGERED)
+"""The outcomes of the firings that have produced a run."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Schedule:
     """A cron schedule.

@@ -6,11 +6,12 @@ missed. Times come from the database clock.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from oah.core.model.runs.run import RunStatus
-from oah.core.model.runs.schedule import Overlap
+from oah.core.model.runs.schedule import WITH_RUN, Firing, Overlap
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,3 +66,17 @@ def plan_firing(view: ScheduleView, rules: ScheduleRules) -> FiringPlan:
     if busy and view.overlap is Overlap.SKIP:
         return FiringPlan(missed=missed, skip=view.latest)
     return FiringPlan(missed=missed, fire=view.latest, cancel=busy and view.overlap is Overlap.CANCEL_PREVIOUS)
+
+
+def find_unfired_time(
+    first: datetime, history: Iterable[Firing], find_next: Callable[[datetime], datetime | None]
+) -> datetime | None:
+    """Return the earliest fire time from `first` on that has not produced a run, or None if there is none.
+
+    A future time has a run if it fired while the clock was ahead.
+    """
+    fired = {each.fire_at for each in history if each.outcome in WITH_RUN}
+    found: datetime | None = first
+    while found is not None and found in fired:
+        found = find_next(found)
+    return found

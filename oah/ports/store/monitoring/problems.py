@@ -9,6 +9,7 @@ from typing import Protocol
 
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.monitoring.problems import Backlog, Endings, OpenBreaker, Quarantine, SilentRun, Tally, WakeChain
+from oah.core.policy.monitoring.stalled_schedules import FruitlessFirings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,6 +23,7 @@ class ProblemFacts:
     quarantined: Sequence[Quarantine]
     dead_letters: Sequence[Tally]
     wake_chains: Sequence[WakeChain]
+    schedules: Sequence[FruitlessFirings]
     backlog: Backlog | None
 
 

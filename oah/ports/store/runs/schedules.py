@@ -125,6 +125,17 @@ class ScheduleStore(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NextFiring:
+    """The stored next fire time of a schedule that is not paused, and the expression from which it was computed."""
+
+    schedule_id: str
+    name: str
+    cron: str
+    timezone: str
+    next_at: datetime
+
+
 class FiringStore(Protocol):
     """Find due schedules and record their firings."""
 
@@ -134,6 +145,17 @@ class FiringStore(Protocol):
 
     def list_due_schedules(self, *, limit: int) -> tuple[datetime, list[DueSchedule]]:
         """Return the database time and the schedules due at that time, most overdue first."""
+        ...
+
+    def list_next_firings(self) -> tuple[datetime, list[NextFiring]]:
+        """Return the database time and the next fire time of each schedule that is not paused."""
+        ...
+
+    def move_back(self, stored: NextFiring, *, to: datetime) -> bool:
+        """Give a schedule an earlier next time, and delete its future firings without a run, so that those times fire.
+
+        Returns False and writes nothing if the schedule has changed since it was read, or if `to` has passed.
+        """
         ...
 
     def fire(
