@@ -72,9 +72,7 @@ def run_api(settings: Settings, *, api_only: bool) -> int:
     )
 
 
-def build_api_service(
-    resources: ProcessResources, *, api_only: bool, may_rest: bool = False
-) -> tuple[Server, StartupGate]:
+def build_api_service(resources: ProcessResources, *, api_only: bool) -> tuple[Server, StartupGate]:
     """Build the API's components in start order, and bind its port."""
     settings = resources.settings
     count = 0 if api_only else settings.embedded_workers
@@ -88,7 +86,7 @@ def build_api_service(
     def embedded_components() -> Sequence[Component]:
         if api_only:
             return []
-        controller = build_controller(resources, endpoint=None, jobs=jobs, may_rest=may_rest)
+        controller = build_controller(resources, endpoint=None, jobs=jobs)
         endpoint_servers = [endpoint for endpoint, _ in embedded]
         return [*controller, *endpoint_servers, *workers]
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import timedelta
 
 from oah.bootstrap.fleet.duties import declare_fleet_duties
@@ -37,13 +36,9 @@ def build_controller(
     endpoint: ProbeConfig | None,
     jobs: JobQueue,
     jobs_on_demand: bool = False,
-    may_rest: bool = False,
 ) -> Sequence[Component]:
-    """Build the controller's components, including its job runners.
-
-    With `may_rest`, the leader's duties run less often while there is no work. That suits a mostly idle server.
-    """
-    rules = replace(build_controller_config(resources.settings, resources.recovery_overrides()), may_rest=may_rest)
+    """Build the controller's components, including its job runners."""
+    rules = build_controller_config(resources.settings, resources.recovery_overrides())
     context = ControllerContext(
         store=resources.store,
         broker=resources.broker,
@@ -54,6 +49,7 @@ def build_controller(
         rules=rules,
         holder=resources.holder,
         decisions=resources.decisions,
+        count_scrapes=lambda: resources.telemetry.scrapes,
         endpoint=endpoint,
         election=open_election(
             resources.settings, resources.clock, broker=resources.broker, mirror=resources.renewal_broker

@@ -34,7 +34,7 @@ class EmbeddedServer:
         self._find_caller_keys = find_caller_keys
         own_settings = settings.model_copy(update={"embedded_workers": 0, "breaker_seconds": 0})
         self._resources = open_resources(own_settings, process="api")
-        server, self._gate = build_api_service(self._resources, api_only=False, may_rest=True)
+        server, self._gate = build_api_service(self._resources, api_only=False)
         self._api = ComponentGroup([server, self._gate], clock=self._resources.clock)
         self._failure: OahError | None = None
         self._worker: ComponentGroup | None = None

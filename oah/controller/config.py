@@ -36,8 +36,6 @@ class ControllerConfig:
     has_breakers: bool = True
     wakes_everyone: bool = False
     """Whether sleeping is turned off. If so, runs that fell asleep earlier are woken even without an answer."""
-    may_rest: bool = False
-    """Whether the leader's duties run less often while there is no work. See `oah.controller.rest`."""
     measure_every: timedelta = timedelta(seconds=5)
     jobs_every: timedelta = timedelta(seconds=2)
     mail_every: timedelta = timedelta(seconds=1)

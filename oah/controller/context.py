@@ -40,6 +40,8 @@ class ControllerContext:
     rules: ControllerConfig
     holder: str
     decisions: DecisionLog
+    count_scrapes: Callable[[], int]
+    """Returns how often this process's metrics have been read."""
     endpoint: ProbeConfig | None = None
     election: Election | None = None
     """Election backend, or None to use the broker."""

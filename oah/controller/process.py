@@ -50,14 +50,16 @@ class _LeaderLoops:
             thread=RECOVERY,
             on_loss=lambda: context.telemetry.remove_gauge("oah_duty_delay_seconds"),
         )
-        self._rest = Rest(context.store.activity, context.clock, on_work=self._wake_all)
+        self._rest = Rest(
+            context.store.activity, context.clock, count_scrapes=context.count_scrapes, on_wake=self._wake_all
+        )
         self._duties = [*self._insert_work_check(duties), measure_delays]
         self._runners = {
             thread: DutyRunner(
                 [each for each in self._duties if each.thread == thread],
                 self.leadership,
                 context.clock,
-                rests=self._rests,
+                rests=lambda duty: self._rest.includes(duty.name),
             )
             for thread in dict.fromkeys(each.thread for each in self._duties)
         }
@@ -68,19 +70,14 @@ class _LeaderLoops:
         return [*self._loops.values(), self.leadership]
 
     def _insert_work_check(self, duties: Sequence[Duty]) -> list[Duty]:
-        """Add the duty that queries SQL for work, if duties may run less often while there is none.
+        """Add the duty that queries SQL for work.
 
         It comes right after the prerequisites, so that recovery can act on new work in the same pass.
         """
-        if not self._context.rules.may_rest:
-            return list(duties)
         every = min(duty.every for duty in duties if duty.name in RESTING_DUTIES)
         check = Duty("check_for_work", lambda _: self._rest.check(), every=every, thread=RECOVERY)
         first = [duty for duty in duties if duty.is_prerequisite]
         return [*first, check, *(duty for duty in duties if not duty.is_prerequisite)]
-
-    def _rests(self, duty: Duty) -> bool:
-        return self._rest.is_resting and duty.name in RESTING_DUTIES
 
     def _wake_all(self) -> None:
         for loop in self._loops.values():
@@ -111,8 +108,11 @@ class _LeaderLoops:
             return _REBUILD_POLL
         try:
             return self._runners[thread]()
-        except EpochMismatch:
-            self._context.epochs.refresh()
+        except OahError as error:
+            if thread == RECOVERY:  # The pass may not have reached the query for work.
+                self._rest.end()
+            if isinstance(error, EpochMismatch):
+                self._context.epochs.refresh()
             raise
 
     def _stand_by(self) -> None:

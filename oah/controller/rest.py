@@ -1,12 +1,15 @@
-"""Decide when the duties of a private server's leader may rest.
+"""Decide when the leader's duties may rest.
 
-A private server spends most of its life without work. One query in each pass of recovery tells whether SQL has any.
+Many deployments spend most of their time without work. One query in each pass of recovery tells whether SQL has any.
 While it has none, the duties in `RESTING_DUTIES` run only every `REST_PERIOD`. The query that finds work wakes them at
 once, so they act no later than their own periods would allow.
+
+The duties in `MEASURING_DUTIES` rest only if nothing reads the metrics either, so that no alert is delayed.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from datetime import timedelta
 
@@ -35,7 +38,11 @@ RESTING_DUTIES = frozenset(
         "scan_placements",
         "scan_ready_sets",
         "sync_limits",
-        # These export metrics.
+    }
+)
+"""The duties that run less often while there is no work."""
+MEASURING_DUTIES = frozenset(
+    {
         "export_totals",
         "measure_jobs",
         "measure_mailboxes",
@@ -45,42 +52,63 @@ RESTING_DUTIES = frozenset(
         "report_overdue_messages",
     }
 )
-"""The duties that run less often while there is no work. Every other duty always keeps its period."""
+"""The duties that run less often while there is neither work nor a scrape. Every other duty always keeps its period."""
 LOOK_AHEAD = timedelta(minutes=1)
 """Work that falls due within this time already ends the rest."""
 LINGER_SECONDS = 10.0
 """Time without work before the rest begins. It lets the duties finish their repairs and export final metrics."""
+SCRAPE_LINGER_SECONDS = 300.0
+"""Time without a scrape before the measuring duties rest. Prometheus treats an older sample as stale."""
 
 
 class Rest:
-    """Tracks whether the deployment has work, so that the leader's duties can run less often without any.
+    """Tracks whether the deployment has work and whether its metrics are read, so that duties can run less often.
 
-    One thread calls `check`, and any thread may read `is_resting`.
+    One thread calls `check`, and any thread may call `includes`.
     """
 
-    def __init__(self, activity: ActivityStore, clock: Clock, *, on_work: Callable[[], None]) -> None:
+    def __init__(
+        self, activity: ActivityStore, clock: Clock, *, count_scrapes: Callable[[], int], on_wake: Callable[[], None]
+    ) -> None:
         self._activity = activity
         self._clock = clock
-        self._on_work = on_work
+        self._count_scrapes = count_scrapes
+        self._on_wake = on_wake
         self._worked_at = clock.monotonic()
-        self.is_resting = False
+        self._scrapes = 0
+        self._scraped_at = -math.inf
+        self._resting: frozenset[str] = frozenset()
+
+    def includes(self, duty: str) -> bool:
+        """Return whether a duty rests now."""
+        return duty in self._resting
 
     def check(self) -> None:
-        """Query SQL for work, and set `is_resting` if there has been none for `LINGER_SECONDS`.
-
-        Raises Unavailable, which also clears `is_resting`.
-        """
+        """Query SQL for work, and decide which duties rest. Raises Unavailable, which also ends the rest."""
+        if (scrapes := self._count_scrapes()) != self._scrapes:
+            self._scrapes = scrapes
+            self._scraped_at = self._clock.monotonic()
         has_work = True
         try:
             has_work = self._activity.has_work(within=LOOK_AHEAD)
         finally:
             if has_work:
                 self.end()
-        self.is_resting = self._clock.monotonic() - self._worked_at >= LINGER_SECONDS
+        self._update()
 
     def end(self) -> None:
         """End the rest, so that the leader's duties run at their normal intervals again."""
         self._worked_at = self._clock.monotonic()
-        if self.is_resting:
-            self.is_resting = False
-            self._on_work()
+        self._update()
+
+    def _update(self) -> None:
+        now = self._clock.monotonic()
+        before = self._resting
+        if now - self._worked_at < LINGER_SECONDS:
+            self._resting = frozenset()
+        elif now - self._scraped_at < SCRAPE_LINGER_SECONDS:
+            self._resting = RESTING_DUTIES
+        else:
+            self._resting = RESTING_DUTIES | MEASURING_DUTIES
+        if before - self._resting:
+            self._on_wake()

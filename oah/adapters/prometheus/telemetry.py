@@ -47,6 +47,8 @@ class PrometheusTelemetry:
     """`Telemetry` backed by one registry. `exposition` produces the `/metrics` response."""
 
     def __init__(self, *, process: str, version: str, metrics: Iterable[Metric] = METRICS) -> None:
+        self.scrapes = 0
+        """The number of calls of `exposition`."""
         self._registry = _Registry(auto_describe=False)
         self._lock = threading.Lock()
         self._definitions: dict[str, Metric] = {}
@@ -135,6 +137,7 @@ class PrometheusTelemetry:
 
     def exposition(self) -> tuple[bytes, str]:
         """Return the serialised metrics and their content type."""
+        self.scrapes += 1
         return generate_latest(self._registry), CONTENT_TYPE
 
     def value(self, name: str, **labels: str) -> float | None:

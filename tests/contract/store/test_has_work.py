@@ -1,4 +1,4 @@
-"""Test the query that keeps a private server's duties awake."""
+"""Test the query that keeps the leader's duties awake."""
 
 from datetime import UTC, datetime, timedelta
 

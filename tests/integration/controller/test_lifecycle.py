@@ -92,6 +92,7 @@ def start_controller() -> Iterator[StartController]:
             clock, ids = SystemClock(), SystemIds()
             decisions = DecisionLog(clock)
             context = ControllerContext(
+                count_scrapes=int,
                 store=world.store,
                 broker=world.broker,
                 clock=clock,
@@ -162,7 +163,7 @@ def test_resting_duties_sleep_until_there_is_work(
     monkeypatch.setattr("oah.controller.rest.LINGER_SECONDS", 0.1)
     monkeypatch.setattr("oah.runtime.duties.REST_PERIOD", timedelta(hours=1))
     world, telemetry = make_world(second=SECOND), PassCounter()
-    start_controller(world, "controller-a", rules=replace(RULES, may_rest=True), telemetry=telemetry)
+    start_controller(world, "controller-a", telemetry=telemetry)
 
     def relay_sleeps_while_recovery_runs() -> bool:
         before = telemetry.passes.copy()

@@ -13,7 +13,7 @@ from oah.bootstrap.resources import open_adapters
 from oah.controller.config import build_controller_config
 from oah.controller.context import ControllerContext
 from oah.controller.queue_duties import QueueDuties
-from oah.controller.rest import LOOK_AHEAD, RESTING_DUTIES
+from oah.controller.rest import LOOK_AHEAD, MEASURING_DUTIES, RESTING_DUTIES
 from oah.core.model.watches.watch import REPOSITORY_LABEL
 from oah.settings import Settings
 from tests.support.checks.query_plans import nodes, touched
@@ -55,9 +55,11 @@ ANALYZE run_attempts, run_events, audit
 def list_duties(resources):
     shared = ("store", "broker", "clock", "ids", "telemetry", "epochs", "holder", "decisions")
     rules = build_controller_config(resources.settings)
-    queue = QueueDuties(ControllerContext(rules=rules, **{name: getattr(resources, name) for name in shared}))
+    queue = QueueDuties(
+        ControllerContext(rules=rules, count_scrapes=int, **{name: getattr(resources, name) for name in shared})
+    )
     duties = [*queue.declare(), *declare_feature_duties(resources, rules, create_job_queue(resources))]
-    assert {duty.name for duty in duties} >= RESTING_DUTIES
+    assert {duty.name for duty in duties} >= RESTING_DUTIES | MEASURING_DUTIES
     check_for_work = partial(resources.store.activity.has_work, within=LOOK_AHEAD)
     return {duty.name: partial(duty.work, lambda: True) for duty in duties} | {"check_for_work": check_for_work}
 
