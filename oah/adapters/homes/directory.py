@@ -271,6 +271,7 @@ class DirectoryHomes:
         if not (config.work_limit if session.cwd is None else rules.mode is HomeMode.ARCHIVED):
             return None
         trees = SessionTrees(config, self._blobs, session, rules)
+        self._recent.take(state.snapshot)  # The next save must find this checkpoint, even if SQL never records it.
         try:
             key = Checkpoints(config, trees, session.id).save(state, session.session_ref, rules, position, live=live)
         except (*_FAILURES, TreeTooLarge) as error:
@@ -309,7 +310,8 @@ class DirectoryHomes:
             remembered=self._recent.take(parent),
         )
         self._recent.add(saved.key, saved.snapshot)
-        self._collect(trees, state, snapshots=True)
+        if trees.store.is_listed:  # Otherwise the leader collects, so that a save costs the same in a long session.
+            self._collect(trees, state, snapshots=True)
         return self._apply_snapshot(session, state, saved)
 
     def _apply_snapshot(self, session: Session, state: SessionHome, saved: SavedSnapshot) -> SessionHome:

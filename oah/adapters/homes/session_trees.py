@@ -114,7 +114,8 @@ class SessionTrees:
         parent = self.store.find_parent(parent_key, remembered)
         last_packs: dict[str, bytes] = {}
         trees, failures = dict({} if parent is None else parent.trees), []
-        generation = max(generation, self.store.last_generation() + 1)
+        if remembered is None or self.store.is_listed:  # Otherwise this process wrote the last recorded generation.
+            generation = max(generation, self.store.last_generation() + 1)
         with contextlib.ExitStack() as stack:
             indexes = []
             for group in self._groups():
@@ -133,7 +134,7 @@ class SessionTrees:
             )
             self.store.write_all(last_packs)
             # A remembered record may have been damaged in the store since.
-            is_stored = snapshot == parent and (remembered is None or self.store.find(parent_key) is not None)
+            is_stored = snapshot == parent and (remembered is None or self.store.has_record(parent_key or ""))
             key = parent_key if parent_key and is_stored else self.store.commit(snapshot, generation)
             for index in indexes:
                 index.commit()

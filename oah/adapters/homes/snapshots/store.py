@@ -11,9 +11,10 @@ import logging
 import secrets
 import sys
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from typing import TypeVar
 
 from oah.adapters.homes.snapshots.format import Chunk, SharedBaseDamaged, Snapshot, SnapshotDamaged, Tree, hash_chunk
 from oah.core.model.storage.artifact import (
@@ -30,6 +31,7 @@ from oah.core.policy.storage.snapshots import (
     find_garbage,
     find_related_blobs,
     find_replaced_checkpoints,
+    prefers_probes,
 )
 from oah.errors import OahError
 from oah.ports.blobs import Blobs
@@ -40,6 +42,7 @@ else:
     from backports import zstd
 
 log = logging.getLogger(__name__)
+T = TypeVar("T")
 _CACHED_PACKS = 4
 _COPY_THREADS = 4
 _PIN_HOLDER = pack_name(0, "pins")
@@ -66,6 +69,11 @@ class PackStore:
     def keys(self) -> set[str]:
         """The keys below the prefix. They are listed once, so blobs written later are missing."""
         return self._list(self._prefix)
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether `keys` costs no further request."""
+        return self._prefix in self._listings
 
     def has_packs(self, packs: Iterable[str]) -> bool:
         """Return whether all the packs exist, and none is known to be damaged."""
@@ -96,12 +104,7 @@ class PackStore:
     def write_all(self, blobs: Mapping[str, bytes]) -> None:
         """Store a few blobs at the same time. After a failure, none remains."""
         try:
-            with ThreadPoolExecutor(max(len(blobs), 1), "snapshot") as pool:
-                try:
-                    uploads = pool.map(self.write, blobs, blobs.values())
-                except RuntimeError:  # No thread could start.
-                    uploads = map(self.write, blobs, blobs.values())
-                list(uploads)
+            _map_at_once(lambda name: self.write(name, blobs[name]), blobs, threads=max(len(blobs), 1))
         except Exception:
             self.discard(blobs)
             raise
@@ -240,12 +243,27 @@ class SnapshotStore(PackStore):
         return None
 
     def find_parent(self, key: str | None, remembered: Snapshot | None) -> Snapshot | None:
-        """Return the result of `find`, without downloading a record that the caller has `remembered`."""
+        """Return the result of `find`, without downloading a record that the caller has `remembered`.
+
+        In a session with a long history, this looks only for the blobs of that snapshot, and lists nothing.
+        """
+        if key is not None and remembered is not None:
+            needed = [key, *(self._locate(pack) for pack in remembered.packs if not shared_bases.is_shared(pack))]
+            if prefers_probes(key, blobs=len(needed)) and None not in _map_at_once(self._blobs.size, needed):
+                return remembered
         if remembered is None or key not in self.keys:
             return self.find(key)
         with contextlib.suppress(SnapshotDamaged):
             return self._require_packs(remembered)
         return None
+
+    def has_record(self, key: str) -> bool:
+        """Return whether a snapshot's record can be read."""
+        try:
+            self.read_record(key)
+        except SnapshotDamaged:
+            return False
+        return True
 
     def commit(self, snapshot: Snapshot, generation: int) -> str:
         """Store a snapshot's record and return its key. Its packs must already be stored."""
@@ -316,6 +334,15 @@ class SnapshotStore(PackStore):
         for key in (*snapshots, *find_garbage(others, referenced, recorded)):
             self._blobs.delete(key)
             self.keys.discard(key)
+
+
+def _map_at_once(request: Callable[[str], T], names: Collection[str], *, threads: int = _COPY_THREADS) -> list[T]:
+    with ThreadPoolExecutor(threads, "snapshot") as pool:
+        try:
+            results = pool.map(request, names)
+        except RuntimeError:  # No thread could start.
+            results = map(request, names)
+        return list(results)
 
 
 def _directory_of(key: str) -> str:

@@ -39,6 +39,8 @@ _REBUILDABLE_MARKERS = ("CACHEDIR.TAG", "pyvenv.cfg")
 _EVICTION_MARGIN = 0.2
 _AMPLE_DISK_BYTES = 10 * 1024**3
 _COLLECTION_SHARE = 8
+_SAVES_PER_PROBE = 20
+"""Listing the blobs of this many saves costs about as much as looking for one blob."""
 
 
 def rebuildable_directory(path: str, *, is_directory: bool) -> str | None:
@@ -63,6 +65,11 @@ def choose_omissions(rebuildable: Mapping[str, int], *, excess: int) -> list[str
             chosen.append(path)
             excess -= rebuildable[path]
     return chosen if excess <= 0 else None
+
+
+def prefers_probes(parent: str, *, blobs: int) -> bool:
+    """Return whether looking for the `blobs` of a save's parent one by one is cheaper than listing the session's."""
+    return blob_generation(parent) > _SAVES_PER_PROBE * blobs
 
 
 def find_expired_snapshots(keys: Iterable[str], settled: str, *, now: float, window: timedelta) -> list[str]:

@@ -390,3 +390,41 @@ def test_damaged_index_loses_no_file(moving, monkeypatch, damage):
     index.write_bytes(damage(index.read_bytes()))
     moving.run("a", "echo 101 > z")
     assert moving.run("b", "cat *") == [str(number) for number in range(1, 102)]
+
+
+def begin_long_session(moving, monkeypatch):
+    """Give the session a long history and keep its worker on the host `a`. Return the later listings of blobs."""
+    homes, keys, listings = moving.homes("a"), moving.blobs.keys, []
+    moving.run("a", f"{fill('large')}; echo 0 > f")
+    moving.settle(replace(moving.session.home, generation=1000))
+    monkeypatch.setattr(moving, "homes", lambda host, new=moving.homes: homes if host == "a" else new(host))
+    moving.run("a", "echo 1 > f")
+    monkeypatch.setattr(moving.blobs, "keys", lambda prefix: listings.append(prefix) or keys(prefix))
+    return listings
+
+
+def test_long_session_saves_without_listing_its_blobs(moving, monkeypatch):
+    listings = begin_long_session(moving, monkeypatch)
+    for command in ("true", "echo 2 > f", "echo 3 > f"):
+        moving.run("a", command)
+    assert listings == []
+    assert BlobSnapshots(moving.blobs, 0).collect(moving.session, timedelta(0)) == 3
+    assert (moving.run("b", "cat f; wc -c < large"), moving.warnings) == (["3", "100000"], [])
+
+
+@pytest.mark.parametrize("command", ["true", "echo 2 > f"])
+@pytest.mark.parametrize("lost", ["pack", "record"])
+def test_long_session_replaces_a_lost_blob_in_its_next_save(moving, monkeypatch, lost, command):
+    begin_long_session(moving, monkeypatch)
+    pack = max(moving.blobs.keys("homes/"), key=moving.blobs.size)
+    moving.blobs.delete(pack if lost == "pack" else moving.session.home.snapshot)
+    moving.run("a", command)
+    assert (moving.run("b", "wc -c < large"), moving.warnings) == (["100000"], [])
+
+
+def test_long_sessions_save_follows_a_checkpoint_that_was_not_recorded(moving, monkeypatch):
+    begin_long_session(moving, monkeypatch)
+    moving.start("a", "echo 2 > f")
+    unrecorded = moving.checkpoint("a", record=False)
+    moving.work("echo 3 > f")
+    assert moving.save("a").generation > unrecorded.generation
