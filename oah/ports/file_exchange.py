@@ -72,14 +72,17 @@ class FileExchange(Protocol):
         """
         ...
 
-    def apply(self, child: Child, change: DiffSummary, forbids: Callable[[str], bool]) -> Merge:
-        """Merge the part of a child's change that the lead's files lack. The git index and the branch are unchanged."""
+    def apply(self, child: Child, forbids: Callable[[str], bool], *, from_base: bool = False) -> Merge:
+        """Merge a child's change into the lead's files, completely or not at all. The index and the branch stay.
+
+        With `from_base`, the child's whole change is merged again, including the parts that the lead has undone.
+        """
         ...
 
     def find_applied(self, children: Sequence[Child], *, inspects: bool) -> dict[SessionId, str]:
         """Return the digest of the change that the lead has merged from each child, by the child's session ID.
 
-        With `inspects`, the lead's files are examined too, and a change that was reverted there is left out.
+        With `inspects`, the lead's files are examined too, and a change of which they have nothing is left out.
         """
         ...
 
@@ -88,7 +91,7 @@ class FileExchange(Protocol):
         ...
 
     def forget_applied(self, child: SessionId) -> None:
-        """Delete the record that a child's change was merged, because the lead's files may predate that merge."""
+        """Delete the home's record that a child's change was merged, because the lead's files may be older."""
         ...
 
 

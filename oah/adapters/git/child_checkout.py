@@ -18,14 +18,16 @@ files.
 from __future__ import annotations
 
 import json
-import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass
+from itertools import chain, count
 from pathlib import Path
 
 from oah.adapters.git.command import name_start_ref, name_task_ref
 from oah.adapters.git.staging import Staging, read_blob
+from oah.adapters.git.trees import Trees, show_path
+from oah.adapters.git.working_files import WorkingFiles
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.delegation import LEAD, Delivery, SharedFiles
 from oah.core.policy.delegation.merges import name_marker
@@ -120,15 +122,24 @@ class ChildCheckout:
         The files in the first list have conflict markers. Those in the second were replaced with the lead's version.
         """
         base = files.get("merge_bases", {}).get(f"{self.name} {start}", start)
-        marked: list[str] = []
-        replaced: list[str] = []
         with self.open_staging() as staging:
             staging.skip_downloads()
-            staging.stage()
-            for each in staging.merge(base, files["tree"], labels=(self.name, LEAD)):
-                if each.has_conflict:
-                    found = staging.call(
-                        "settle_unmarked", files["tree"], each.path, f".{self.name}", name_marker(LEAD)
-                    )
-                    (marked if found else replaced).append(os.fsencode(each.path).decode(errors="replace"))
-        return marked, replaced
+            trees = Trees(staging)
+            own = WorkingFiles(trees, staging.stage())
+            merged = own.merge([base], files["tree"], (self.name, LEAD))
+            marked = trees.list_marked(merged.tree, merged.conflicts, [name_marker(LEAD)])
+            replaced = sorted(merged.conflicts.difference(marked, own.list_unwritable(merged.tree)))
+            result = self._settle(trees, own, merged.tree, files["tree"], replaced)
+            own.write(own.omit(result, own.list_unwritable(result)), f"{staging.scratch}.journal/journal", "1-", b"")
+        return list(map(show_path, marked)), list(map(show_path, replaced))
+
+    def _settle(self, trees: Trees, own: WorkingFiles, merged: str, leads: str, conflicts: Sequence[str]) -> str:
+        """Return the merged tree with the lead's version of each conflicting file, and the child's beside it."""
+        theirs = trees.list_entries(leads) if conflicts else {}
+        entries = {}
+        for path in conflicts:
+            if entry := own.get_entry(path):
+                names = chain([f"{path}.{self.name}"], (f"{path}.{self.name}.{number}" for number in count(2)))
+                entries[next(filter(own.is_free, names))] = entry
+            entries[path] = theirs.get(path, "")
+        return trees.edit(merged, entries)

@@ -18,7 +18,11 @@ SYNCED_REF = "refs/oah/synced"
 RETIRED_REF = "refs/oah/retired"
 """The last merged commit, after which the clone restarted from the base branch."""
 OBJECT_ID = re.compile(r"[0-9a-f]{64}|[0-9a-f]{40}")
-_LIBRARIES = ("stage.sh", "clone.sh", "moves.sh", "history.sh", "salvage.sh", "exchange.sh")
+OLDEST_GIT = (2, 34)
+"""The first version of git with `add --sparse`."""
+_USAGE_ERROR = 129
+_MAX_MESSAGE_CHARACTERS = 600
+_LIBRARIES = ("stage.sh", "clone.sh", "moves.sh", "history.sh", "salvage.sh", "exchange.sh", "trees.sh")
 
 
 def name_start_ref(session_id: str) -> str:
@@ -29,6 +33,19 @@ def name_start_ref(session_id: str) -> str:
 def name_task_ref(session_id: str) -> str:
     """Return the ref of the commit with which a child last got newer files from its lead."""
     return f"refs/oah/task/{session_id}"
+
+
+def describe_output(output: bytes) -> str:
+    """Return the end of git's output as text."""
+    return output.decode("utf-8", "replace").strip()[-_MAX_MESSAGE_CHARACTERS:]
+
+
+def describe_exit(status: int, errors: bytes) -> str:
+    """Describe a failed git command. Git prints its usage if it is too old for an option."""
+    if status == _USAGE_ERROR or b"\nusage: git " in errors:
+        reason = describe_output(errors.partition(b"\n")[0])
+        return f"OAH needs git {'.'.join(map(str, OLDEST_GIT))} or newer, and this git has refused a command: {reason}"
+    return f"git exited with status {status}: {describe_output(errors)}"
 
 
 def shell_prelude(*settings: str) -> str:

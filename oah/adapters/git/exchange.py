@@ -3,37 +3,40 @@
 With each task, the child gets a git pack with the lead's commit and files. The child returns a patch against those
 files. To *apply* a child's change is to merge that patch into the lead's files.
 
-Each child's last applied change is recorded in the lead's home, so a checkpoint restores the record together with the
-files. The lead may have undone the change since, so the record is checked against the lead's current files.
+The checkout's journal records each apply. The lead's home has a copy of the last record, which a snapshot takes to
+another host, and which release 0.9.0 reads after a rollback.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-import re
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
-from dataclasses import dataclass, field
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from oah.adapters.git.apply import Checkout, Plan, Request
 from oah.adapters.git.child_checkout import ChildCheckout
 from oah.adapters.git.diffs import GitChanges, find_top
+from oah.adapters.git.legacy_applies import decode_lead_record, encode_lead_record
 from oah.adapters.git.staging import Staging, read_blob
+from oah.adapters.git.trees import Trees, show_path
 from oah.adapters.homes.layout import resolve_path
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
+from oah.core.model.sessions.applies import WHOLE, Change, Step, order_steps
 from oah.core.model.sessions.delegation import LEAD, Child, Delivery, Merge, SharedFiles
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import shared_files_key
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.core.policy.delegation import workplace
-from oah.core.policy.delegation.merges import Fate, find_fates, is_withheld, list_undone, name_marker
+from oah.core.policy.delegation.merges import name_marker, summarize_merge
 from oah.errors import OahError
 from oah.files.confined import ConfinedFile, Tree
 from oah.ports.blobs import MAX_BYTES
@@ -43,25 +46,6 @@ _HISTORY_COMMITS = 100
 """The depth of the history for a child that may not be able to read its lead's repository."""
 _FILE_CLOCK = 5 if sys.platform == "linux" else time.CLOCK_REALTIME
 """`CLOCK_REALTIME_COARSE`, for which Python has no name."""
-
-
-@dataclass(frozen=True, slots=True)
-class _Applied:
-    """The part of a child's applied change that the lead's files still have.
-
-    Attributes:
-        start: The lead's tree from which the child's current change starts.
-        record: The record of the last merge from that tree, if any.
-        kept: The applied files that the lead has not reverted.
-        reworked: The files in which the lead has undone some lines of this change or of an earlier task.
-        reverted: The applied files that the lead has reverted.
-    """
-
-    start: str
-    record: dict[str, Any] = field(default_factory=dict)
-    kept: list[FilePatch] = field(default_factory=list)
-    reworked: list[str] = field(default_factory=list)
-    reverted: list[str] = field(default_factory=list)
 
 
 class GitExchange:
@@ -145,17 +129,16 @@ class GitExchange:
         if find_top(self._session, self._place) is None:
             return None
         top, directory = self.locate()
-        self._adopt_user_merges(children)
         with self._open() as staging:
+            checkout = Checkout(staging.isolate()) if children else None  # This rolls back an interrupted apply.
             files = SharedFiles(
                 tree=staging.stage(), blob="", directory=directory, merge_bases={}, reworked={}, reverted={}
             )
-            for child, applied in self._find_all_applied(staging, files["tree"], children):
-                if applied.record:
-                    kept = staging.patch_tree(applied.start, b"".join(each.text for each in applied.kept))
-                    files["merge_bases"][f"{child.name} {applied.start}"] = kept
-                files["reworked"][child.name] = applied.reworked
-                files["reverted"][child.name] = applied.reverted
+            for child, plan in self._plan_all(checkout, children) if checkout else ():
+                if plan.kept:
+                    files["merge_bases"][f"{child.name} {plan.base}"] = plan.start
+                files["reworked"][child.name] = list(map(show_path, plan.list_undone()))
+                files["reverted"][child.name] = list(map(show_path, plan.list_dropped()))
             nested = staging.call("list_changed_nested").decode(errors="replace").splitlines()
             files["changed_submodules"] = [line.partition("\t")[2] for line in nested]
             if self._session.repository is None:
@@ -199,183 +182,110 @@ class GitExchange:
             self._config.blobs.put(files["blob"], pack)
         return True
 
-    def apply(self, child: Child, change: DiffSummary, forbids: Callable[[str], bool]) -> Merge:
+    def apply(self, child: Child, forbids: Callable[[str], bool], *, from_base: bool = False) -> Merge:
         """See `FileExchange`."""
-        self._adopt_user_merges([child])
-        parts = self.read_change(change)
-        whole = child.whole_change or change
-        whole_parts = parts if whole == change else self.read_change(whole)
         with self._open() as staging:
-            current = staging.stage()
-            applied = self._find_applied(staging, current, child)
-            # The merge follows a file that the lead has renamed.
-            renames = staging.list_paths("g", "diff-tree", "-r", "-z", "-M", "--diff-filter=R", applied.start, current)
-            closed = {old for old, new in zip(renames[1::3], renames[2::3], strict=True) if forbids(new)}
-            withhold = partial(is_withheld, forbids=lambda path: path in closed or forbids(path))
-            allowed = [each for each in parts if not withhold(each)]
-            base, version = (
-                staging.patch_tree(applied.start, b"".join(each.text for each in files if not withhold(each)))
-                for files in (applied.kept, allowed)
-            )
-            touched = staging.merge(base, version, labels=("yours", child.name))
-            inherited = {each.path for each in allowed if f"\n+{name_marker(LEAD)}".encode() in each.text}
-            conflicts = [each.path for each in touched if each.has_conflict or each.path in inherited]
-            merged = [each.path for each in touched if each.path not in conflicts]
-            earlier = applied.record
-            if is_same := bool(earlier) and earlier.get("digest") == change.digest:
-                conflicts += [each for each in earlier.get("conflicts", []) if each not in (*merged, *conflicts)]
-            marked = _find_markers(staging, child, conflicts)
-        # A conflict without markers stays listed, because nothing shows that the lead has resolved it.
-        resolved = set(earlier.get("marked", ())).difference(marked, (each.path for each in touched))
-        conflicts = [each for each in conflicts if each not in resolved]
-        withheld = [each.path for each in parts if each not in allowed]
-        before = {**earlier.get("before", {}), **{each.path: each.old for each in touched}}
-        record: dict[str, Any] = {"part": change.digest, "base": applied.start, "blob": change.blob, "before": before}
-        record |= {"conflicts": conflicts, "marked": marked, "withheld": withheld}
-        self._write_record(child, record, b"".join(each.text for each in whole_parts if not withhold(each)))
-        reverted = {*applied.reverted, *(() if earlier else workplace.list_reverted(child))}
-        return Merge(
-            merged=merged,
-            conflicts=conflicts,
-            withheld=withheld,
-            is_repeat=is_same and not touched,
-            reworked=applied.reworked,
-            restored=[each.path for each in touched if each.path in reverted],
-        )
+            checkout = Checkout(staging.isolate())
+            request = replace(self._build_request(checkout, child, from_base=from_base), forbids=forbids)
+            outcome = checkout.apply(request)
+        with suppress(OSError):  # The files have changed, and the journal has recorded that.
+            self._locate_copy(child.session.id).replace(encode_lead_record(child, outcome))
+        merge = summarize_merge(outcome, reverted=workplace.list_reverted(child))
+        return {**merge, "recovery": show_path(checkout.recovery)} if checkout.recovery else merge
 
     def find_applied(self, children: Sequence[Child], *, inspects: bool) -> dict[SessionId, str]:
         """See `FileExchange`."""
-        if inspects:
-            self._adopt_user_merges(children)
-        records = {each.session.id: self._read_record(each)[0] for each in children}
-        digests = {child: record["digest"] for child, record in records.items() if record.get("digest")}
-        if digests and inspects:
-            with self._open() as staging:
-                for child, applied in self._find_all_applied(staging, staging.stage(), children):
-                    if applied.reverted:
-                        digests.pop(child.session.id, None)
-        return digests
+        changed = [each for each in children if each.change is not None]
+        if not (changed and find_top(self._session, self._place)):
+            return {}
+        with self._open() as staging:
+            checkout = Checkout(staging.isolate())
+            if inspects:
+                applied = {child.session.id: plan.applied for child, plan in self._plan_all(checkout, changed)}
+            else:
+                applied = {each.session.id: self._find_recorded(checkout, each) for each in changed}
+        return {child: change.digest for child, change in applied.items() if change and change.digest}
 
     def list_unresolved(self, child: Child) -> list[str]:
         """See `FileExchange`."""
-        conflicts = self._read_record(child, of_any_base=True)[0].get("conflicts")
+        conflicts = self._read_copy(child.session.id)[0].get("conflicts")
         if not (conflicts and isinstance(conflicts, list) and find_top(self._session, self._place)):
             return []
+        markers = [name_marker(child.name), name_marker(LEAD)]
         with self._open() as staging:
-            return _find_markers(staging, child, conflicts)
+            return list(map(show_path, Trees(staging).list_marked(None, map(str, conflicts), markers)))
 
     def forget_applied(self, child: SessionId) -> None:
         """See `FileExchange`."""
         with suppress(FileNotFoundError):
-            self._locate_record(child).remove()
+            self._locate_copy(child).remove()
 
-    def _find_all_applied(
-        self, staging: Staging, current: str, children: Sequence[Child]
-    ) -> Iterator[tuple[Child, _Applied]]:
-        """Yield each child with the part of its applied change that the lead's tree `current` still has.
+    def _find_recorded(self, checkout: Checkout, child: Child) -> Change | None:
+        series = workplace.name_later_base(child)
+        steps = checkout.read_steps(child.session.id)
+        ordered = order_steps(steps, self._read_legacy(child, has_journal=bool(steps)))
+        return next((each.changes[series] for each in reversed(ordered) if series in each.changes), None)
 
-        A child is skipped if it has neither a merge record nor an earlier task. It is also skipped if retention has
-        removed the files from which it started.
-        """
+    def _plan_all(self, checkout: Checkout, children: Sequence[Child]) -> Iterator[tuple[Child, Plan]]:
+        """Yield each child that may have been applied with its merge, unless retention has removed its files."""
         for child in children:
             base = workplace.find_base(child)
-            may_be_applied = self._read_record(child)[0] or (base and child.whole_change != child.change)
-            if may_be_applied and (base is None or self._config.blobs.size(base["blob"]) is not None):
-                yield child, self._find_applied(staging, current, child)
+            blobs = [each for each in (base and base["blob"], child.change and child.change.blob) if each]
+            may_be_applied = child.whole_change != child.change or checkout.has_records(child.session.id)
+            may_be_applied = may_be_applied or bool(self._read_copy(child.session.id)[0])
+            if may_be_applied and None not in map(self._config.blobs.size, blobs):
+                yield child, checkout.plan(self._build_request(checkout, child))
 
-    def _find_applied(self, staging: Staging, current: str, child: Child) -> _Applied:
-        if (base := workplace.find_base(child)) is None:
-            start = staging.call("g", "mktree").decode().strip()
-            if child.change is not None and child.change.base not in (None, start):
-                raise OahError(f"the files from which {child.name} started are unknown; delegate to it again")
-        else:
-            start = base["tree"]
-            staging.call("g", "unpack-objects", "-q", stdin=read_blob(self._config.blobs, base["blob"]))
-        undone = self._list_undone(staging, child, start, current)
-        record, patch = self._read_record(child)
-        if record.get("blob"):
-            stored = self._config.blobs.get(record["blob"]) or b""
-            # The lead can edit its record, and must not read another blob through it.
-            patch = stored if hashlib.sha256(stored).hexdigest() == record.get("digest") else b""
-        files = [each for each in split_patch(patch) if each.path not in record.get("withheld", ())]
-        if not files:
-            return _Applied(start, record, reworked=undone)
-        version = staging.patch_tree(start, b"".join(each.text for each in files))
-        original = {each.path: each.old for each in staging.compare(start, version)}
-        before = record.get("before", {})
-        reset = {
-            each.path
-            for each in staging.compare(version, current)
-            if each.new in (original.get(each.path), before.get(each.path))
-        }
-        edits = staging.list_edits(version, current)
-        fates = find_fates(files, edits, reset, fits=lambda file: staging.accepts(current, file.text))
-        kept = [each for each, fate in zip(files, fates, strict=True) if fate is not Fate.TAKEN_BACK]
-        reworked = [each.path for each, fate in zip(files, fates, strict=True) if fate is Fate.REWORKED]
-        reverted = [each.path for each, fate in zip(files, fates, strict=True) if fate is Fate.TAKEN_BACK]
-        return _Applied(start, record, kept, sorted({*reworked, *undone}), reverted)
+    def _build_request(self, checkout: Checkout, child: Child, *, from_base: bool = False) -> Request:
+        later = workplace.name_later_base(child)
+        series = WHOLE if from_base else later
+        changes = {series: self._load_change(checkout, child, is_whole=series != later)}
+        for other, summary in ((WHOLE, child.whole_change), (later, child.change)):
+            patch = self._config.blobs.get(summary.blob) if other not in changes and summary and summary.blob else None
+            if summary is not None and patch is not None:
+                changes[other] = Change(patch=patch, digest=summary.digest or "", base=summary.base)
+        return Request(
+            session_id=child.session.id,
+            changes=changes,
+            series=series,
+            labels=("yours", child.name),
+            from_base=from_base,
+            legacy=self._read_legacy(child, has_journal=bool(checkout.read_steps(child.session.id))),
+        )
 
-    def _list_undone(self, staging: Staging, child: Child, start: str, current: str) -> list[str]:
-        if child.whole_change == child.change or start == current:
+    def _load_change(self, checkout: Checkout, child: Child, *, is_whole: bool) -> Change:
+        """Return a child's change, after copying the lead's files from which it starts into the private objects."""
+        summary = (child.whole_change if is_whole else child.change) or DiffSummary()
+        if (base := workplace.find_base(child, of_whole_change=is_whole)) is not None:
+            checkout.add_objects(read_blob(self._config.blobs, base["blob"]))
+        elif summary.base not in (None, checkout.trees.empty):
+            raise OahError(f"the files from which {child.name} started are unknown; delegate to it again")
+        patch = read_blob(self._config.blobs, summary.blob) if summary.blob else b""
+        return Change(patch=patch, digest=summary.digest or "", base=base["tree"] if base else checkout.trees.empty)
+
+    def _read_legacy(self, child: Child, *, has_journal: bool) -> list[Step]:
+        """Return the record in the lead's home, unless it is only a copy of the journal's."""
+        record, patch = self._read_copy(child.session.id)
+        if not record or (has_journal and record.get("is_copy")):
             return []
-        whole, latest = (split_patch(self._read_stored(each)) for each in (child.whole_change, child.change))
-        return list_undone(whole, latest, staging.list_edits(start, current))
-
-    def _read_stored(self, change: DiffSummary | None) -> bytes:
-        """Return a change's patch, which is empty if retention has removed it."""
-        return (self._config.blobs.get(change.blob) if change and change.blob else None) or b""
-
-    def _adopt_user_merges(self, children: Sequence[Child]) -> None:
-        """Record the changes that the user has merged into the lead's checkout with `oah session apply`."""
-        changes = [(each, each.whole_change) for each in children if each.whole_change is not None]
-        if not (changes and self._has_lasting_repository and find_top(self._session, self._place)):
-            return
-        with self._open() as staging:
-            digests = staging.call("read_user_merges", *(child.session.id for child, _ in changes)).decode()
-        for (child, whole), digest in zip(changes, digests.splitlines(), strict=True):
-            change = whole.for_lead
-            if change.digest and digest in (change.digest, whole.digest):
-                record, _ = self._read_record(child)
-                record |= {"part": change.digest, "base": change.base, "blob": change.blob, "withheld": []}
-                self._write_record(child, record, self._read_stored(whole))
-
-    def _write_record(self, child: Child, record: dict[str, Any], whole_patch: bytes) -> None:
-        """Store the record of a merge. Release 0.8.0 reads the whole change's digest, and then its patch."""
-        header = json.dumps({**record, "digest": child.whole_change and child.whole_change.digest}).encode()
-        self._locate_record(child.session.id).replace(header + b"\n" + whole_patch)
+        if isinstance(key := record.get("blob"), str) and key:
+            patch = self._config.blobs.get(key) or b""
+        return decode_lead_record(child, record, patch)
 
     def _open(self, top: Path | None = None) -> AbstractContextManager[Staging]:
         if (top := top or find_top(self._session, self._place)) is None:
             raise OahError("your directory is in no git repository; run `git init` first")
         return Staging.open(self._config, self._session, self._run, self._place, top)
 
-    def _locate_record(self, child: SessionId) -> ConfinedFile:
+    def _locate_copy(self, child: SessionId) -> ConfinedFile:
         user = self._config.user
         return Tree(Path(self._place.home), (user.uid, user.gid)).file(f".oah-applied-{child}")
 
-    def _read_record(self, child: Child, *, of_any_base: bool = False) -> tuple[dict[str, Any], bytes]:
-        """Return the record of the last merge of a child's change, and the patch stored with that record.
-
-        The record is empty if a later task has started from newer files, unless `of_any_base` is set. Its `digest`
-        identifies the merged patch. The returned patch is empty unless release 0.8.0 wrote the record.
-        """
+    def _read_copy(self, child: SessionId) -> tuple[dict[str, Any], bytes]:
+        """Return the record in the lead's home, and the patch that release 0.8.0 stored after it."""
         try:
-            with self._locate_record(child.session.id).open() as file:
+            with self._locate_copy(child).open() as file:
                 header, _, patch = file.read(MAX_BYTES).partition(b"\n")
-            record = dict(json.loads(header))
+            return dict(json.loads(header)), patch
         except (FileNotFoundError, TypeError, ValueError):
             return {}, b""
-        if "part" in record:
-            record["digest"] = record["part"]
-            patch = b""
-        is_current = of_any_base or workplace.is_base(child, record.get("base"))
-        return (record, patch) if is_current and re.fullmatch(r"\w*", str(record.get("digest") or "")) else ({}, b"")
-
-
-def _find_markers(staging: Staging, child: Child, paths: Sequence[object]) -> list[str]:
-    """Return those of the lead's files that have the markers of a conflict with this child."""
-    if not paths:
-        return []
-    markers = f"^({name_marker(child.name)}|{name_marker(LEAD)})"
-    search = ("--literal-pathspecs", "grep", "--no-index", "-lzE", markers, "--", *map(str, paths))
-    return staging.list_paths("g", *search, tolerate=(1,))

@@ -1,47 +1,42 @@
-"""Stage and merge a session's files with a private index, for the exchange between a lead and its children."""
+"""Stage a session's files with a private index, for the exchange between a lead and its children."""
 
 from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 from oah.adapters.git.diffs import GitBaseline, GitChanges
 from oah.adapters.git.user_config import read_user_config
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
-from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import OahError
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
 
-
-@dataclass(frozen=True, slots=True)
-class Difference:
-    """One path of git's raw output. `old` and `new` identify the mode and the content on each side."""
-
-    path: str
-    old: str
-    new: str
-    has_conflict: bool
+T = TypeVar("T")
 
 
 class Staging(GitBaseline):
-    """Stages and merges files for the exchange between a lead and its children.
+    """Stages files for the exchange between a lead and its children. Implements `Shell`.
 
     It uses a private git index, separate from the one for the run's diff. Methods raise OahError or OSError.
     """
 
     _SUBDIRECTORY = "exchange"
 
+    def __init__(self, config: GitChanges, session: Session, run: Run, place: PreparedHome, top: Path) -> None:
+        super().__init__(config, session, run, place, top, read_user_config(config.search_path, top))
+        self._journal = self._config.user.open_journal(timeout=config.timeout, own=self._own)
+
     @classmethod
     @contextmanager
     def open(cls, config: GitChanges, session: Session, run: Run, place: PreparedHome, top: Path) -> Iterator[Staging]:
-        """Yield a staging whose commands use the repository's own index and objects until `stage` is called."""
-        staging = cls(config, session, run, place, top, read_user_config(config.search_path, top))
+        """Yield a staging whose commands use the repository's own index and objects until they are isolated."""
+        staging = cls(config, session, run, place, top)
         try:
             config.user.make_directory(staging._directory / "git")
             staging._directory.parent.chmod(0o711)
@@ -49,7 +44,24 @@ class Staging(GitBaseline):
             staging._env["GIT_CONFIG_GLOBAL"] = str(staging._directory / "config")
             yield staging
         finally:
+            staging._journal.close()
             staging.discard()
+
+    @property
+    def top(self) -> str:
+        """See `Shell`."""
+        return str(self._top)
+
+    @property
+    def scratch(self) -> str:
+        """See `Shell`."""
+        return self._env["GIT_INDEX_FILE"]
+
+    def isolate(self) -> Staging:
+        """Let later commands use the private index and objects, and return this staging."""
+        if "GIT_INDEX_FILE" not in self._env:
+            self._redirect_writes()
+        return self
 
     def skip_downloads(self) -> None:
         """Write pointers for LFS files, because these commands have no credentials."""
@@ -77,33 +89,9 @@ class Staging(GitBaseline):
         """Run a shell function that prints NUL-terminated paths, and return those paths."""
         return os.fsdecode(self.call(*words, tolerate=tolerate)).split("\0")[:-1]
 
-    def patch_tree(self, tree: str, patch: bytes) -> str:
-        """Return the tree that results from a patch."""
-        return self.call("patch_tree", tree, stdin=patch).decode().strip() if patch else tree
-
-    def accepts(self, tree: str, patch: bytes) -> bool:
-        """Return whether a patch merges into a tree without a conflict."""
-        return bool(self.call("patch_tree", tree, "--3way", stdin=patch, tolerate=(1, 128)))
-
-    def compare(self, old: str, new: str) -> list[Difference]:
-        """Return the files that differ between two trees."""
-        return _parse_raw(self.list_paths("g", "diff-tree", "-r", "-z", old, new))
-
-    def list_edits(self, old: str, new: str) -> list[FilePatch]:
-        """Return the patch between two trees by file, without binary content."""
-        return split_patch(self.call("g", "diff-tree", "-p", "-M", "--no-ext-diff", "--no-textconv", old, new))
-
-    def merge(self, base: str, other: str, *, labels: tuple[str, str]) -> list[Difference]:
-        """Merge the change from `base` to `other` into the working tree, and return the files that this touches."""
-        return _parse_raw(self.list_paths("merge_trees", base, other, *labels))
-
-
-def _parse_raw(fields: list[str]) -> list[Difference]:
-    rows = ((path, *status[1:].split()) for status, path in zip(fields[::2], fields[1::2], strict=True))
-    return [
-        Difference(path, f"{old_mode} {old}", f"{new_mode} {new}", letter == "U")
-        for path, old_mode, new_mode, old, new, letter in rows
-    ]
+    def operate(self, operation: Callable[..., T], *arguments: object) -> T:
+        """See `Shell`."""
+        return self._journal.call(operation, *arguments)
 
 
 def read_blob(blobs: Blobs, key: str) -> bytes:

@@ -46,10 +46,22 @@ def diff_document(diff: DiffSummary | None) -> documents.DiffSummary | None:
     """Serialize the size of a diff."""
     if diff is None:
         return None
-    fields = {
-        name: value for name, value in asdict(diff).items() if name not in ("blob", "digest", "base", "unapplied")
-    }
-    return cast("documents.DiffSummary", fields)
+    document = documents.DiffSummary(
+        files=diff.files,
+        insertions=diff.insertions,
+        deletions=diff.deletions,
+        since_attempt=diff.since_attempt,
+        error=diff.error,
+        warning=diff.warning,
+        contains_secret=diff.contains_secret,
+    )
+    if diff.base is not None:
+        document["base"] = diff.base
+    if diff.head is not None:
+        document["head"] = diff.head
+    if diff.unapplied is not None and diff.unapplied.base is not None:
+        document["unapplied_base"] = diff.unapplied.base
+    return document
 
 
 def checkout_document(checkout: Checkout) -> documents.Checkout:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterable
 
 import click
 
+from oah.cli.display.output import format_cell
+from oah.core.parsing.patch import FilePatch
 from oah.core.parsing.text import reveal_controls
 
 
@@ -26,3 +29,11 @@ def format_patch(patch: bytes) -> list[str]:
 def format_patch_line(line: str) -> str:
     """Make a line's invisible characters visible, except for the CRLF ending of an unchanged line."""
     return reveal_controls(line.removesuffix("\r") if line.startswith(" ") else line)
+
+
+def list_files(files: Iterable[FilePatch], *, err: bool) -> None:
+    """Print each file with its kind of change and its line counts."""
+    for file in files:
+        counts = "binary" if file.binary else f"+{file.insertions} -{file.deletions}"
+        name = f"{file.old_path} -> {file.path}" if file.old_path else file.path
+        click.echo(f"{file.change:<9}{counts:<13} {format_cell(name)}", err=err)

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from oah.adapters.git.apply import Checkout, Request
+from oah.adapters.git.trees import list_names, show_path
 from oah.adapters.git.worktree import BRANCH
-from oah.cli.repositories.local_checkout import is_applied, run_git
+from oah.cli.repositories.local_checkout import open_checkout, run_git
+from oah.core.model.sessions.applies import WHOLE, Change
 from oah.core.parsing.patch import split_patch
 from oah.errors import Conflict
 
@@ -57,20 +62,23 @@ class LocalWorktree:
 
     def list_unapplied(self) -> list[str]:
         """Return the files whose changes are neither applied nor on another branch. Raises Conflict."""
-        versions, changed_submodules = [], []
+        with open_checkout(self.repository) as checkout:
+            return sorted(set(map(show_path, self._find_unapplied(checkout))))
+
+    def _find_unapplied(self, checkout: Checkout) -> Iterator[str]:
         tip = _read(self.repository, "rev-parse", f"refs/heads/{self.branch}") if self._has_branch else None
         if self.directory is not None and self._has_files:
             head = _read(self.directory, "rev-parse", "HEAD")
-            versions.append((head, tree := _write_files(self.directory)))
+            tree = _write_files(self.directory)
+            yield from self._compare(checkout, head, tree, is_current=True)
             entries = _read(self.directory, "status", "--porcelain=v2", "--ignore-submodules=none").splitlines()
             fields = (entry.split(" ", 8) for entry in entries if entry.startswith("1 "))
-            changed_submodules = [each[8] for each in fields if each[2].startswith("S")]
-            changed_submodules += _list_unsaved_repositories(self.directory, tree)
+            yield from (each[8] for each in fields if each[2].startswith("S"))
+            yield from _list_unsaved_repositories(self.directory, tree)
             if tip and not run_git(self.repository, "merge-base", "--is-ancestor", tip, head).returncode:
-                tip = None
+                return
         if tip:
-            versions.append((tip, tip))
-        return sorted({*changed_submodules, *(path for each in versions for path in self._compare(*each))})
+            yield from self._compare(checkout, tip, tip, is_current=False)
 
     def list_own_commits(self) -> list[str]:
         """Return the commits that only the session's branch has, newest first. Raises Conflict."""
@@ -87,13 +95,20 @@ class LocalWorktree:
         steps += [f"commit and push the work in {', '.join(nested)}, or move it elsewhere"] * bool(nested)
         return ", and ".join(steps)
 
-    def _compare(self, commit: str, tree: str) -> list[str]:
-        """Return the unapplied files of `tree`, compared with the last ancestor of `commit` that another ref has."""
+    def _compare(self, checkout: Checkout, commit: str, tree: str, *, is_current: bool) -> list[str]:
+        """Return the files that an apply of `tree` would bring, from the last ancestor of `commit` on another ref.
+
+        If `tree` has the session's current files, that includes the removal of work that was applied earlier.
+        """
         others = ("--not", f"--exclude={self.branch}", "--branches", "--remotes", "--tags", "HEAD")
         own = _read(self.repository, "rev-list", "--first-parent", commit, *others).split()
-        base = f"{own[-1]}^" if own else commit
-        patch = _read_bytes(self.repository, "diff-tree", "--binary", "--full-index", "--find-renames", base, tree)
-        return [file.path for file in split_patch(patch) if not is_applied(file, self.repository, self.session_id)]
+        base = _read(self.repository, "rev-parse", f"{own[-1]}^" if own else commit)
+        patch = _read_bytes(self.repository, "diff-tree", "--binary", "--find-renames", base, tree)
+        if not patch and run_git(self.repository, "merge-base", "--is-ancestor", commit, "HEAD").returncode:
+            return []
+        change = Change(patch=patch, base=base, head=commit)
+        lacking = checkout.plan(Request(session_id=self.session_id, changes={WHOLE: change})).list_lacking()
+        return lacking if is_current else sorted(list_names(split_patch(patch)).intersection(lacking))
 
     def remove(self) -> None:
         """Delete the worktree and the branch. Raises Conflict."""
@@ -127,8 +142,10 @@ def _write_files(directory: Path) -> str:
     """Return the ID of a tree with the directory's current files, without the ignored ones."""
     with tempfile.TemporaryDirectory() as scratch:
         index = os.path.join(scratch, "index")
-        _read_bytes(directory, "read-tree", "HEAD", index=index)
-        _read_bytes(directory, "add", "--all", index=index)
+        # The worktree's own index knows which files were added despite an ignore rule, and which are not checked out.
+        with suppress(FileNotFoundError):
+            shutil.copy2(directory / _read(directory, "rev-parse", "--git-path", "index"), index)
+        _read_bytes(directory, "add", "--all", "--sparse", index=index)
         return _read_bytes(directory, "write-tree", index=index).decode().strip()
 
 

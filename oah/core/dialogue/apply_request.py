@@ -4,15 +4,26 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from typing import Any
 
-from oah.core.dialogue.protocol.fields import get_text
+from oah.core.dialogue.protocol.fields import get_object, get_text
 from oah.core.model.runs.question import MAX_QUESTION_CHARACTERS, DialogKind, Question
 from oah.core.model.sessions.delegation import SERVER_NAME
 from oah.core.parsing.patch import FilePatch
 
 
 def find_child_to_apply(question: Question) -> str | None:
-    """Return the child's name if the question asks to approve `apply`. The call's input is the last line."""
+    """Return the child's name if the question asks to approve `apply`."""
+    return get_text(_read_arguments(question), "name") or None
+
+
+def applies_from_base(question: Question) -> bool:
+    """Return whether the question asks to approve an `apply` of a child's whole change."""
+    return get_text(_read_arguments(question), "from_base") == "yes"
+
+
+def _read_arguments(question: Question) -> Any:
+    """Return the arguments of a call of `apply`, or None. The call's input is the question's last line."""
     lines = question.text.splitlines()
     if question.kind is not DialogKind.PERMISSION or question.commands or not lines:
         return None
@@ -21,9 +32,9 @@ def find_child_to_apply(question: Question) -> str | None:
     except (ValueError, RecursionError):
         return None
     if f"mcp__{SERVER_NAME}__apply" in lines:
-        return get_text(given, "name") or None
+        return given
     is_apply = get_text(given, "server") == SERVER_NAME and get_text(given, "tool") in ("apply", "")
-    return (get_text(given, "arguments", "name") or None) if is_apply else None
+    return get_object(given, "arguments") if is_apply else None
 
 
 def list_edits(files: Iterable[FilePatch]) -> tuple[dict[str, str], ...]:

@@ -32,6 +32,9 @@ class DiffSummary(TypedDict):
     error: Annotated[str | None, "Why there is no patch."]
     warning: Annotated[str | None, "Git's message about files that the patch omits."]
     contains_secret: Annotated[bool, "Whether the patch holds a secret, so that reading it needs the `run` scope."]
+    base: NotRequired[Annotated[str, "In a session's diff, the commit or tree from which the patch starts."]]
+    head: NotRequired[Annotated[str, "In a session's diff that starts from a commit, the session's latest commit."]]
+    unapplied_base: NotRequired[Annotated[str, "The tree from which a child's `unapplied` patch starts."]]
 
 
 class ChangedFile(TypedDict):

@@ -39,9 +39,17 @@ class FilePatch:
         return match[1].decode() if match else ""
 
     @property
-    def converts_to_lf(self) -> bool:
-        """Whether some removed lines end in CRLF, and no other line does."""
-        return set(re.findall(rb"(?m)^(.).*\r$", self.text)) == {b"-"}
+    def modes(self) -> tuple[str, str]:
+        """The old and the new mode. A side is empty if it lacks the file, or if a mere rename does not state it."""
+        header = self.text.partition(b"\n@@ ")[0]
+        old = re.search(rb"\n(?:index \S+|old mode|deleted file mode) (\d+)", header)
+        new = re.search(rb"\n(?:index \S+|new mode|new file mode) (\d+)", header)
+        return old[1].decode() if old else "", new[1].decode() if new else ""
+
+    @property
+    def raw_paths(self) -> tuple[bytes, bytes]:
+        """The old and the new path, which need not be UTF-8."""
+        return _parse_paths(self.text.partition(b"\n@@ ")[0])
 
 
 def split_patch(patch: bytes) -> list[FilePatch]:
@@ -49,44 +57,17 @@ def split_patch(patch: bytes) -> list[FilePatch]:
     return [_parse_file(text) for text in re.split(b"(?m)^(?=" + _START + b")", patch) if text.startswith(_START)]
 
 
-def follow_rename(file: FilePatch, name: str) -> FilePatch:
-    """Return the patch of a modified or renamed file for a checkout in which its original is called `name`."""
-    source, target = name.encode(), (file.path if file.old_path else name).encode()
-    header, separator, hunks = file.text.partition(b"\n@@ ")
-    replaced = {b"--- ": _quote(b"a/" + source), b"+++ ": _quote(b"b/" + target), b"rename from ": _quote(source)}
-    lines = [_START + _quote(b"a/" + source) + b" " + _quote(b"b/" + target)]
-    for line in header.split(b"\n")[1:]:
-        prefix = next(filter(line.startswith, replaced), None)
-        lines.append(line if prefix is None else prefix + replaced[prefix])
-    return _parse_file(b"\n".join(lines) + separator + hunks)
-
-
-def omit_conversion(file: FilePatch, source_id: str) -> FilePatch:
-    """Return a file's patch without its conversion from CRLF to LF line endings.
-
-    The result applies to the git object `source_id`, which is the file's old content with LF endings.
-    """
-    text = file.text.replace(f"\nindex {file.source_id}..".encode(), f"\nindex {source_id}..".encode(), 1)
-    return _parse_file(text.replace(b"\r\n", b"\n"))
-
-
-def _quote(name: bytes) -> bytes:
-    return b'"' + re.sub(rb'[^ -~]|["\\]', lambda match: b"\\%03o" % match[0][0], name) + b'"'
-
-
 def _parse_file(text: bytes) -> FilePatch:
     header, _, hunks = text.partition(b"\n@@ ")
-    names = header.partition(b"\n")[0].removeprefix(_START)
-    rename = re.search(rb"\nrename from (.*)\nrename to (.*)", header)
-    change: ChangeKind = "renamed" if rename else "modified"
+    old, new = _parse_paths(header)
+    change: ChangeKind = "modified" if old == new else "renamed"
     if b"\nnew file mode " in header:
         change = "added"
     elif b"\ndeleted file mode " in header:
         change = "deleted"
     return FilePatch(
-        # Names may contain spaces. Without a rename they are equal, so the first one ends in the middle of the line.
-        path=_unquote(rename[2]) if rename else _unquote(names[: len(names) // 2]).removeprefix("a/"),
-        old_path=_unquote(rename[1]) if rename else None,
+        path=new.decode(errors="replace"),
+        old_path=None if old == new else old.decode(errors="replace"),
         change=change,
         binary=b"\nGIT binary patch\n" in header or b"\nBinary files " in header,
         insertions=hunks.count(b"\n+"),
@@ -95,10 +76,17 @@ def _parse_file(text: bytes) -> FilePatch:
     )
 
 
-def _unquote(name: bytes) -> str:
-    if name.startswith(b'"'):
-        name = name[1:-1].decode("unicode_escape").encode("latin-1")
-    return name.decode("utf-8", "replace")
+def _parse_paths(header: bytes) -> tuple[bytes, bytes]:
+    if rename := re.search(rb"\nrename from (.*)\nrename to (.*)", header):
+        return _unquote(rename[1]), _unquote(rename[2])
+    names = header.partition(b"\n")[0].removeprefix(_START)
+    # Names may contain spaces. Without a rename they are equal, so the first one ends in the middle of the line.
+    path = _unquote(names[: len(names) // 2]).removeprefix(b"a/")
+    return path, path
+
+
+def _unquote(name: bytes) -> bytes:
+    return name[1:-1].decode("unicode_escape").encode("latin-1") if name.startswith(b'"') else name
 
 
 def compare_texts(old: str, new: str, path: str = "") -> list[str]:

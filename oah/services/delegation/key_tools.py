@@ -123,7 +123,7 @@ class KeyTools(Tools):
         )
         return "\n".join(asking) or texts.describe_no_work([each.name for each in children if each.run is not None])
 
-    def _apply(self, child: Child) -> str:
+    def _apply(self, child: Child, *, from_base: bool) -> str:
         patch = read_session_diff(child.session, self._store.repositories, self._services.blobs, with_secrets=True)
         return texts.describe_patch(child, patch)
 

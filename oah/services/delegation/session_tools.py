@@ -171,17 +171,17 @@ class SessionTools(Tools):
             case _:
                 assert_never(end)
 
-    def _apply(self, child: Child) -> str | Pending:
+    def _apply(self, child: Child, *, from_base: bool) -> str | Pending:
         level = find_level(self._own, self._services.rules)
         if level == "read_only":
             raise Forbidden("applying a change needs the permission to edit, and this session is read_only")
         if child.change is None:
             message = f"no change of {child.name} is stored, because its runs were cut short or have expired"
             raise Conflict(message, code="delegation_files", hint="delegate to it again")
-        if not (child.has_unapplied_change or child.applied):
+        if not (child.has_unapplied_change or child.applied or from_base):
             return f"{child.name} has changed no files."
         rights = {"unrestricted": level == "all", "unasked": level in ("edit", "all")}
-        answer = self._ask_worker({"apply": child.name, **rights})
+        answer = self._ask_worker({"apply": child.name, **rights, **({"from_base": True} if from_base else {})})
         return answer if isinstance(answer, Pending) else texts.describe_merge(child.name, answer["merge"])
 
     def _ask_worker(self, request: Mapping[str, Any]) -> Mapping[str, Any] | Pending:

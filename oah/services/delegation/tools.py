@@ -83,7 +83,7 @@ class Tools(ABC):
             "wait": self._wait_for,
             "stop": self._stop,
             "list": self._list,
-            "apply": lambda name: self._apply(self._get_finished(name)),
+            "apply": lambda name, from_base="no": self._apply(self._get_finished(name), from_base=from_base == "yes"),
         }
         result = methods[tool](**arguments)
         if isinstance(result, Pending) and result.worker is not None:
@@ -249,4 +249,4 @@ class Tools(ABC):
         """
 
     @abstractmethod
-    def _apply(self, child: Child) -> str | Pending: ...
+    def _apply(self, child: Child, *, from_base: bool) -> str | Pending: ...

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.dialogue.apply_request import find_child_to_apply, list_edits
+from oah.core.dialogue.apply_request import applies_from_base, find_child_to_apply, list_edits
 from oah.core.dialogue.input.message_format import format_agent_messages
 from oah.core.dialogue.trusted_config import add_permissions
 from oah.core.dialogue.user_settings import parse_json_settings
@@ -196,7 +196,7 @@ class AttemptDelegation:
         if child.change is None or child.change.error is not None:
             raise OahError(child.change.error or "" if child.change else "the child's runs have expired")
         limits = self._read_limits(is_unasked=request.get("unasked", True), is_unrestricted=request["unrestricted"])
-        merge = self._exchange.apply(child, child.change, limits.forbids)
+        merge = self._exchange.apply(child, limits.forbids, from_base=request.get("from_base", False))
         self._control.store.delegation.record_applied(child, child.change.digest)
         if omitted := ", ".join(filter(None, (*merge["withheld"], child.change.warning))):
             warning = f"the change of {child.name} ({child.session.id}) was applied without: {omitted}"
@@ -244,7 +244,10 @@ class AttemptDelegation:
         if (name := find_child_to_apply(question)) is None:
             return question
         try:
-            changes = [each.change for each in self._list_children(name) if each.change is not None]
+            is_whole = applies_from_base(question)
+            changes = filter(
+                None, (each.whole_change if is_whole else each.change for each in self._list_children(name))
+            )
             forbids = self._read_limits(is_unasked=False, is_unrestricted=False).forbids
             files = [file for change in changes for file in self._exchange.read_change(change)]
         except (OahError, OSError) as error:

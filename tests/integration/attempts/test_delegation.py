@@ -43,7 +43,11 @@ def test_lead_and_child_share_one_slot_and_only_the_lead_publishes(site):
 
     lead = Player(site)
     assert lead.turn.text.endswith("Its reply:\nParsed.")
-    assert lead("apply", name="parser").endswith(": app, draft, final")
+    assert lead("apply", name="parser").splitlines() == [
+        "Merged into your files, without a commit: app, final",
+        "New among these: final",
+        "Deleted from your files: draft",
+    ]
     assert lead.read("app").split()[::4] == ["one", "five", "nine"]
     site.agent.default = []
     lead.end()
@@ -63,13 +67,16 @@ def test_apply_names_conflicts_and_merges_only_new_work(site):
     child.end(script=edits)
     lead.shell("echo ours > a; rm gone; echo mine > local")
     lead("wait")
-    merged, conflicts, _, withheld = (line.rpartition(": ")[2] for line in lead("apply", name="parser").splitlines())
-    assert (merged, conflicts, withheld) == (".gitignore, binary", "a, gone, local", ".mcp.json")
+    *listed, _, withheld = (line.rpartition(": ")[2] for line in lead("apply", name="parser").splitlines())
+    assert (listed, withheld) == (["binary", "binary", ".gitignore", "a, gone, local"], ".mcp.json")
     assert lead.read("a") == "<<<<<<< yours\nours\n=======\ntheirs\n>>>>>>> parser\n"
     lead.shell('echo resolved > a; test ! -e .mcp.json; test -z "$(git ls-files)"')
     assert "already applied" in lead("apply", name="parser")
     lead.shell("rm binary")
-    assert "commit: binary\n" in lead("apply", name="parser")
+    assert lead("apply", name="parser").endswith("stay as you have them in: a, binary")
+    lead.shell("cp a resolved; cp local marked")
+    assert "commit: binary\n" in lead("apply", name="parser", from_base="yes")
+    lead.shell("mv resolved a; mv marked local")
     lead.end()
     assert "the change of parser has left conflict markers in local" in site.result(lead.run)["warnings"]
     site.submit()
@@ -284,6 +291,7 @@ def test_ignored_files_reach_the_child_but_not_the_blob_store(site):
     saved = BlobSnapshots(site.resources.blobs, 0).open(site.store.sessions.get_session("ses_2", None))
     assert {"my.env", "free"} & {each.name for each in saved.entries("")} == {"free"}
     assert [line.rpartition(": ")[2] for line in lead("apply", name="parser").splitlines()] == [
+        "free",
         "free",
         "LICENSE, a.lock",
     ]

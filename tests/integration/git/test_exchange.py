@@ -11,10 +11,8 @@ import pytest
 
 from oah.adapters.homes.ignored_files import copy_ignored
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.cli.repositories.local_checkout import apply_patch
 from oah.core.model.sessions.delegation import Delivery
 from oah.core.policy.delegation.texts import brief_child, describe_merge, describe_next_task
-from oah.core.policy.delegation.workplace import find_base
 from tests.support.harnesses.file_exchange import Pair
 from tests.support.samples.git_repos import create_repository, git
 
@@ -99,12 +97,12 @@ def test_conflict_that_the_lead_takes_back_goes_to_the_child(pair):
     assert (pair.apply()["conflicts"], pair.exchange.list_unresolved(pair.child)) == (["a"], ["a"])
 
 
-def test_repeat_names_only_the_conflicts_that_may_remain(pair):
+def test_repeat_names_only_the_conflicts_that_still_have_markers(pair):
     pair.task("sed -i '1c theirs' a; echo theirs >> b")
     pair.lead.shell("sed -i '1c ours' a; rm b")
-    assert pair.apply()["conflicts"] == pair.apply()["conflicts"] == ["a", "b"]
+    assert (pair.apply()["conflicts"], pair.apply()["conflicts"]) == (["a", "b"], ["a"])
     pair.lead.shell("sed -i '/^[<=>|]\\{7\\}/d' a")
-    assert pair.apply()["conflicts"] == pair.apply()["conflicts"] == ["b"]
+    assert pair.apply()["conflicts"] == []
 
 
 def test_child_learns_where_its_lead_works(pair):
@@ -113,12 +111,31 @@ def test_child_learns_where_its_lead_works(pair):
     assert "run `cd /kid/src` first" in brief_child("kid", files, Delivery(is_first=True), [], cwd="/kid")
 
 
-def test_edit_in_the_place_of_a_reverted_change_conflicts_with_it(pair):
+@pytest.mark.parametrize("has_further_task", [False, True])
+def test_undone_part_stays_undone_until_the_lead_applies_from_the_base(pair, has_further_task):
     pair.task(ADD_POINTER)
     pair.apply()
-    pair.lead.shell("rm ptr; sed -i '1c mine' a")
-    merge = pair.apply()
-    assert (merge["merged"], merge["conflicts"]) == (["ptr"], ["a"])
+    pair.lead.shell("git checkout -q a")
+    if has_further_task:
+        pair.task("echo fix >> b")
+        assert describe_next_task("kid", pair.files).endswith('from_base="yes", those stay as you have them in: a')
+    else:
+        assert describe_merge("kid", pair.apply()).endswith('from_base="yes", those stay as you have them in: a')
+    assert pair.lead.read("a") == TEXT
+    assert pair.apply(from_base=True)["merged"] == ["a", "b"][: 1 + has_further_task]
+    assert (pair.lead.read("a"), pair.is_applied()) == (f"require ptr\n{TEXT}", True)
+
+
+def test_user_gets_a_withheld_file_without_the_parts_that_the_lead_has_undone(pair):
+    pair.task()
+    pair.lead.shell("echo mine > own")
+    pair.task(f"{ADD_POINTER}; echo more >> b; echo 1 > locked")
+    assert pair.apply(lambda path: path == "locked")["withheld"] == ["locked"]
+    pair.lead.shell("rm ptr; sed -i 1d a")
+    outcome = pair.apply_as_user(unapplied=True)
+    assert ([each.path for each in outcome.files], outcome.undone) == (["locked"], ["a", "ptr"])
+    outcome = pair.apply_as_user()
+    assert (outcome.files, outcome.conflicts) == ([], [])
 
 
 def test_conflict_without_markers_keeps_both_versions(pair):
@@ -146,8 +163,7 @@ def test_change_is_merged_from_its_own_base_if_the_next_task_never_ran(pair):
 
 def test_command_merges_from_the_same_base_and_keeps_the_work_of_earlier_tasks(pair):
     def apply():
-        base = pair.blobs.get(find_base(pair.child)["blob"])
-        assert apply_patch(pair.blobs.get(pair.change.blob), pair.lead.cwd, "ses_kid", base=base, is_partial=True) == []
+        assert not pair.apply_as_user(unapplied=True).conflicts
 
     pair.lead.shell("echo draft >> a")
     pair.task(ADD_POINTER)
@@ -167,8 +183,7 @@ def test_users_correction_of_a_change_that_the_command_merged_stays(pair, earlie
         pair.task("echo code > ptr")
         pair.lead.shell("echo mine > own")
     pair.task("sed -i 's/line 2/good/;s/line 9/bad/' a")
-    patch = pair.blobs.get((pair.change if is_partial else pair.whole).blob)
-    assert apply_patch(patch, pair.lead.cwd, "ses_kid", is_partial=is_partial) == []
+    assert not pair.apply_as_user(unapplied=is_partial).conflicts
     pair.lead.shell("sed -i 's/bad/line 9/' a; git commit -qam corrected")
     pair.task("echo fix >> b")
     assert (pair.apply()["merged"], pair.lead.read("a")) == (["b"], TEXT.replace("line 2", "good"))
@@ -176,7 +191,7 @@ def test_users_correction_of_a_change_that_the_command_merged_stays(pair, earlie
 
 def test_change_that_the_command_merged_is_applied_until_it_is_reverted(pair):
     pair.task(ADD_POINTER)
-    apply_patch(pair.blobs.get(pair.change.blob), pair.lead.cwd, "ses_kid")
+    pair.apply_as_user()
     assert pair.is_applied()
     pair.lead.shell("git checkout -q a; rm ptr")
     assert not pair.is_applied()
@@ -186,7 +201,7 @@ def test_change_that_the_command_merged_is_applied_until_it_is_reverted(pair):
 def test_conflict_of_the_command_that_the_user_takes_back_goes_to_the_child(pair):
     pair.task("sed -i '1c theirs' a")
     pair.lead.shell("sed -i '1c ours' a; git commit -qam ours")
-    assert apply_patch(pair.blobs.get(pair.change.blob), pair.lead.cwd, "ses_kid") == ["a"]
+    assert pair.apply_as_user().conflicts == ["a"]
     pair.lead.shell("git checkout -q a")
     assert pair.task().marked == ["a"]
 
@@ -207,11 +222,11 @@ def test_removed_work_of_an_earlier_task_is_named(pair, edit, named):
 def test_lead_is_told_that_reverted_work_returns(pair, has_further_task):
     pair.task(ADD_POINTER)
     assert "reverted" not in describe_merge("kid", pair.apply())
-    pair.lead.shell("git checkout -q a")
+    pair.lead.shell("git checkout -q a; rm ptr")
     if has_further_task:
         pair.task("echo fix >> b")
-        assert "reverted its change of: a." in describe_next_task("kid", pair.files)
-    assert describe_merge("kid", pair.apply()).endswith("that you had reverted in: a")
+        assert "reverted its change of: a, ptr." in describe_next_task("kid", pair.files)
+    assert describe_merge("kid", pair.apply()).endswith("that you had reverted in: a, ptr")
     assert "reverted" not in describe_merge("kid", pair.apply())
 
 

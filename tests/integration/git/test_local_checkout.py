@@ -1,6 +1,7 @@
 """Applying a session's change never loses the user's own edits."""
 
 import os
+import re
 import subprocess
 from unittest.mock import Mock
 
@@ -8,10 +9,10 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.commands.work import diffs
-from oah.cli.repositories.local_checkout import apply_patch
 from oah.cli.repositories.local_worktree import LocalWorktree
 from oah.cli.server_access.connection import Connection
 from oah.errors import Conflict, NotFound
+from tests.support.harnesses.user_checkout import apply_patch
 from tests.support.samples.git_repos import create_repository, git
 
 
@@ -90,9 +91,8 @@ def test_conflict_in_text_does_not_mention_binary_files(change, monkeypatch):
 def test_edited_file_is_not_deleted(change):
     repo, patch = change
     (repo / "gone").write_text("mine\n")
-    with pytest.raises(Conflict, match="gone"):
-        apply_patch(patch, repo, "ses_1")
-    assert git(repo, "status", "--short") == " M gone\n"
+    assert apply_patch(patch, repo, "ses_1") == ["gone"]
+    assert (repo / "gone").read_text() == "mine\n"
 
 
 def follow_up(repo):
@@ -126,7 +126,7 @@ def test_follow_up_keeps_edits_to_the_earlier_change(change):
     apply_patch(patch, repo, "ses_1")
     (repo / "new").write_text("agent\nmine\n")
     (repo / "a").write_text("mine\n2\n3\n4\n")
-    assert apply_patch(follow_up(repo), repo, "ses_1") == ["a"]
+    assert apply_patch(follow_up(repo), repo, "ses_1") == ["a", "new"]
     assert {"mine", "second"} <= set((repo / "a").read_text().split())
     assert (repo / "new").read_text() == "agent\nmine\n"
 
@@ -135,7 +135,7 @@ def test_refused_follow_up_leaves_the_earlier_change(change):
     repo, patch = change
     apply_patch(patch, repo, "ses_1")
     with pytest.raises(Conflict, match="missing"):
-        apply_patch(follow_up(repo).replace(b"/a", b"/missing"), repo, "ses_1")
+        apply_patch(re.sub(rb"index \w+", b"index 1234567", follow_up(repo)).replace(b"/a", b"/missing"), repo, "ses_1")
     assert git(repo, "status", "--short").splitlines() == [" M a", " D gone", "?? new"]
 
 
@@ -154,12 +154,11 @@ def test_change_follows_a_renamed_file(change, name, committed):
         assert ((repo / name).read_text(), (repo / "a").exists()) == (f"{line}\n2\n3\n4\n", False)
 
 
-def test_deleted_file_is_named_in_the_hint(change):
+def test_edit_of_a_deleted_file_is_a_conflict_that_restores_it(change):
     repo, patch = change
     (repo / "a").unlink()
-    with pytest.raises(Conflict) as caught:
-        apply_patch(patch, repo, "ses_1")
-    assert caught.value.hint == "restore a, which your checkout no longer has"
+    assert apply_patch(patch, repo, "ses_1") == ["a"]
+    assert (repo / "a").read_text() == "agent\n2\n3\n4\n"
 
 
 @pytest.fixture

@@ -12,7 +12,8 @@ from oah.adapters.git.diffs import GitChanges
 from oah.adapters.git.exchange import GitExchange
 from oah.adapters.homes.ignored_files import copy_ignored
 from oah.core.model.sessions.delegation import Child, ChildState, get_latest_files
-from oah.core.policy.delegation.workplace import offer_files
+from oah.core.policy.delegation.workplace import find_base, offer_files
+from tests.support.harnesses.user_checkout import Server, apply_session
 from tests.support.samples.breakers import session_value
 
 
@@ -96,8 +97,14 @@ class Pair:
         self.offer()
         return self.work(action)
 
-    def apply(self, forbids=lambda path: False):
-        return self.exchange.apply(self.child, self.change, forbids)
+    def apply(self, forbids=lambda path: False, **options):
+        return self.exchange.apply(self.child, forbids, **options)
+
+    def apply_as_user(self, *, unapplied=False, **options):
+        """Apply the child's change in the lead's checkout, as `oah session apply` does."""
+        base = find_base(self.child, of_whole_change=not unapplied)
+        server = Server(self.blobs, self.whole, self.blobs.get(base["blob"]))
+        return apply_session(server, self.lead.cwd, "ses_kid", unapplied=unapplied, **options)
 
     def is_applied(self):
         return self.exchange.find_applied([self.child], inspects=True).get("ses_kid") == self.change.digest

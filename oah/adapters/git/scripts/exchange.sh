@@ -21,15 +21,6 @@ pack_without_history() {
     g pack-objects -q --stdout < "$GIT_INDEX_FILE.objects"
 }
 
-# Print a line for each session that is given: the digest of the patch that `oah session apply` last merged here.
-read_user_merges() {
-  records=$(g rev-parse --absolute-git-dir)/oah-applied || return
-  for session; do
-    [ ! -f "$records/$session.digest" ] || head -c 64 "$records/$session.digest" | tr -cd 0-9a-f
-    echo
-  done
-}
-
 # Print the ignored files and directories, without the content of the latter.
 list_ignored() (
   unset GIT_INDEX_FILE
@@ -76,10 +67,6 @@ mark_history_ends() {
   if [ -s .git/oah-shallow ]; then mv .git/oah-shallow .git/shallow; else rm -f .git/oah-shallow .git/shallow; fi
 }
 
-commit_tree() {
-  g -c user.name=OAH -c user.email=oah@localhost commit-tree --no-gpg-sign "$@"
-}
-
 # Make commit $1 the head, on the branch $2 if that is given, and leave the files as they are. The index keeps the
 # submodules' commits of tree $3, because an empty directory could not show them.
 move_head() {
@@ -87,34 +74,6 @@ move_head() {
   [ -z "$2" ] || g symbolic-ref HEAD "refs/heads/$2" || return
   g update-ref HEAD "$head" && g reset -q || return
   g ls-tree -rdz "$3" | { grep -z ^160000 || :; } | g update-index -z --index-info
-}
-
-# Print the tree that results from tree $1 and the patch on standard input. Further arguments go to `git apply`.
-patch_tree() (
-  GIT_INDEX_FILE=$GIT_INDEX_FILE.patched
-  tree=$1; shift
-  g read-tree "$tree" && g apply --cached --whitespace=nowarn "$@" && g write-tree --missing-ok
-)
-
-# Merge the change from tree $1 to tree $2 into the index and the working tree. Conflict markers call these sides $3
-# and $4. Print the raw difference of each file that the merge has touched.
-merge_trees() {
-  # Git would overwrite a file that it ignores.
-  g diff-tree -r -z --name-only "$1" "$2" | keep_existing | g update-index --add -z --stdin || return
-  ours=$(g write-tree --missing-ok) || return
-  export "GITHEAD_$ours=$3" "GITHEAD_$2=$4"
-  g -c merge.directoryRenames=false merge-recursive "$1" -- "$ours" "$2" >&2 || [ -n "$(g ls-files -u)" ] || return
-  g diff-index --cached -z "$ours"
-}
-
-# Settle a conflict in file $2 that has no markers with the version of tree $1. The other one gets the suffix $3.
-# Print "marked" instead if the file has a line that starts with $4.
-settle_unmarked() {
-  if grep -qs "^$4" -- "$2"; then echo marked; return; fi
-  if [ -n "$(g --literal-pathspecs ls-files -u -- "$2" | grep -a '^[0-9]* [0-9a-f]* 2')" ] && [ ! -d "$2" ]; then
-    mv -T --backup=numbered -- "$2" "$2$3" 2>/dev/null
-  fi
-  ! g cat-file -e "$1:$2" 2>/dev/null || g --literal-pathspecs restore --source="$1" -- "$2"
 }
 
 # Point the ref $1 at a new commit, whose message is on standard input. Further arguments go to `git commit-tree`.
@@ -137,23 +96,16 @@ describe_lead_files() {
 }
 
 # Print the tree that results if the change from tree $1 to tree $2 is made in tree $3. Tree $2 wins each conflict.
-# The merge uses an empty repository with the same objects, in which no filter or conversion changes a file.
 replay_change() (
   if [ "$1" = "$2" ]; then echo "$3"; exit; fi
   if [ "$1" = "$3" ]; then echo "$2"; exit; fi
-  scratch=$GIT_INDEX_FILE.replay
-  format=$(g rev-parse --show-object-format) || exit
-  export GIT_DIR="$scratch/git" GIT_WORK_TREE="$scratch/files" GIT_INDEX_FILE="$scratch/index"
-  trap 'rm -rf "$scratch"' EXIT
-  rm -rf "$scratch" && mkdir -p "$GIT_WORK_TREE" "$GIT_DIR/info" && cd "$GIT_WORK_TREE" || exit
-  echo '* -text -filter -ident !eol !merge !working-tree-encoding' > "$GIT_DIR/info/attributes"
-  g init -q --template= --object-format="$format" && g read-tree "$3" || exit
-  g -c merge.directoryRenames=false merge-recursive --theirs "$1" -- "$3" "$2" >/dev/null
+  enter_scratch '-text !eol !merge' && g_whole read-tree "$3" || exit
+  g_whole -c merge.directoryRenames=false merge-recursive --theirs "$1" -- "$3" "$2" >/dev/null
   [ $? -le 1 ] || exit 128
-  g ls-files -uz | cut -zf2- | uniq -z > ../conflicts
+  g_whole ls-files -uz | cut -zf2- | uniq -z > ../conflicts
   [ ! -s ../conflicts ] ||
-    g --literal-pathspecs reset -q "$2" --pathspec-from-file=../conflicts --pathspec-file-nul || exit
-  g write-tree --missing-ok
+    g_whole --literal-pathspecs reset -q "$2" --pathspec-from-file=../conflicts --pathspec-file-nul || exit
+  g_whole write-tree --missing-ok
 )
 
 # Print the child's own tree for the staged files. Each further line names a file with an edit that this tree cannot

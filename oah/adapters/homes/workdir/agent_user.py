@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
@@ -11,6 +12,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import IO, TypeVar
 
+from oah.adapters.agents.host.sandbox.launcher import JOURNAL_SERVER
 from oah.adapters.agents.host.sandbox.launcher_pool import Command, get_shared_pool
 from oah.adapters.agents.host.sandbox.places import SandboxedCalls
 from oah.adapters.agents.host.sandbox.session_roots import usual_path
@@ -66,6 +68,15 @@ class AgentUser:
         confinement = None if self.sandbox is None else self.sandbox.confinement(own)
         with closing(SandboxedCalls(lambda: confinement, (self.uid, self.gid), seconds=_TRANSFER_SECONDS)) as calls:
             return calls.call(operation, *arguments)
+
+    def open_journal(self, *, timeout: timedelta, own: Sequence[Path]) -> SandboxedCalls:
+        """Return a runner for the operations of `oah.files.journal`, in a sandbox as for `run`. Close it after use."""
+        return SandboxedCalls(
+            lambda: None if self.sandbox is None else self.sandbox.confinement(own),
+            (self.uid, self.gid),
+            seconds=math.ceil(timeout.total_seconds()),
+            server=JOURNAL_SERVER,
+        )
 
     def make_directory(self, path: Path) -> None:
         """Create a directory for this user inside one that belongs to the worker. Raises OSError."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -9,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.display.output import emit_json, format_cell, json_option
-from oah.cli.display.patch_output import format_patch, print_patch
+from oah.cli.display.patch_output import format_patch, list_files, print_patch
 from oah.cli.display.waiting import report_waiting
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
 from oah.cli.tasks.task_choice import can_ask, choose_session, name_session, show_id
-from oah.core.parsing.patch import FilePatch, split_patch
-from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound, OahError
+from oah.core.parsing.patch import split_patch
+from oah.errors import Conflict, InvalidRequest, NotFound, OahError
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -68,7 +69,11 @@ def session_diff(connection: Connection, /, session_id: str | None, *, stat: boo
 
     Without SESSION, it is the one with a worktree of this checkout. A terminal offers a choice among several.
     """
-    patch = _fetch_change(connection, _choose_session(connection, session_id), unapplied=unapplied)
+    from oah.cli.repositories.session_change import list_recent_runs
+
+    session_id = _choose_session(connection, session_id)
+    patch = connection.client.session_diff(session_id, unapplied=unapplied)
+    _warn_of_gaps(list_recent_runs(connection.client, session_id), patch, unapplied=unapplied)
     if stat:
         list_files(split_patch(patch), err=False)
     else:
@@ -79,54 +84,74 @@ def session_diff(connection: Connection, /, session_id: str | None, *, stat: boo
 @click.argument("session_id", metavar="[SESSION]", required=False)
 @click.argument("more", metavar="[SESSION]...", nargs=-1)
 @_unapplied_option
+@click.option("--from-base", is_flag=True, help="Merge the whole change again, including the parts that you undid.")
+@click.option("--undo", is_flag=True, help="Restore the files as they were before the last apply.")
 @pass_connection
-def apply(connection: Connection, /, session_id: str | None, more: tuple[str, ...], *, unapplied: bool) -> None:
+def apply(
+    connection: Connection,
+    /,
+    session_id: str | None,
+    more: tuple[str, ...],
+    *,
+    unapplied: bool,
+    from_base: bool,
+    undo: bool,
+) -> None:
     """Merge a session's change into the current checkout.
 
-    Your own edits and renames are kept, and nothing is staged or committed. Exits with 1 if files have conflict
-    markers. Afterwards, `oah session discard` removes a session's worktree. Without SESSION, it is the one with a
-    worktree of this checkout. A terminal offers a choice among several.
+    Your own edits and renames are kept, and nothing is staged or committed. After an error, all files are as before.
+    Exits with 1 if files have conflicts. Afterwards, `oah session discard` removes a session's worktree. Without
+    SESSION, it is the one with a worktree of this checkout. A terminal offers a choice among several.
 
     Several sessions are applied in order, up to the first conflict.
     """
+    if undo and (unapplied or from_base or more):
+        raise click.UsageError("--undo takes at most one SESSION, and neither --unapplied nor --from-base")
+    if undo:
+        _undo(None if session_id is None else connection.client.session(session_id)["id"])
+        return
     for name in (_choose_session(connection, session_id, hides_applied=True), *more):
-        _apply(connection, name, announces=bool(more), unapplied=unapplied)
+        _apply(connection, name, announces=bool(more), unapplied=unapplied, from_base=from_base)
 
 
-def _fetch_child_base(connection: Connection, session_id: str, *, unapplied: bool) -> bytes:
-    """Fetch the git pack with the files from which a child session's patch starts.
+def _undo(session_id: str | None) -> None:
+    from oah.cli.repositories.local_checkout import open_checkout
 
-    The result is empty if the session is not a lead's child, or if the API key is read-only. `unapplied` is the option
-    `--unapplied`. Raises InvalidRequest if the session has no pack for that option.
-    """
-    try:
-        return connection.client.session_diff_base(session_id, unapplied=unapplied)
-    except Forbidden:
-        return b""
-    except NotFound as error:
-        if unapplied:
-            raise InvalidRequest(f"cannot use --unapplied: {error.message}", hint="leave the option out") from error
-        return b""
+    with open_checkout(Path.cwd()) as checkout:
+        if checkout.recovery:
+            print_warning(format_cell(checkout.recovery))
+        session_id, paths = checkout.undo(session_id)
+    click.echo(f"undid the last apply of session {show_id(session_id)}", err=True)
+    for path in paths:
+        click.echo(f"restored {format_cell(click.format_filename(path))}")
 
 
-def _apply(connection: Connection, name: str, *, announces: bool, unapplied: bool) -> None:
-    from oah.cli.repositories.local_checkout import apply_patch
+def _apply(connection: Connection, name: str, *, announces: bool, unapplied: bool, from_base: bool) -> None:
+    from oah.adapters.git.apply import Request
+    from oah.cli.display.applied import report_outcome
+    from oah.cli.repositories.local_checkout import open_checkout
     from oah.cli.repositories.local_worktree import LocalWorktree
+    from oah.cli.repositories.session_change import fetch_change
     from oah.core.model.changes.task import APPLIED
 
     session = connection.client.session(name)
     if announces:
         click.echo(f"applying session {name_session(session)}", err=True)
     session_id = session["id"]
-    patch = _fetch_change(connection, session_id, unapplied=unapplied)
-    base = _fetch_child_base(connection, session_id, unapplied=unapplied)
-    conflicts = apply_patch(patch, Path.cwd(), session_id, base=base, is_partial=unapplied)
+    change = fetch_change(connection.client, session_id, unapplied=unapplied)
+    _warn_of_gaps(change.runs, change.changes[change.series].patch, unapplied=unapplied)
+    with open_checkout(Path.cwd()) as checkout:
+        if checkout.recovery:
+            print_warning(format_cell(checkout.recovery))
+        if change.pack:
+            checkout.add_objects(change.pack)
+        request = Request(session_id=session_id, changes=change.changes, series=change.series, from_base=from_base)
+        outcome = checkout.apply(request)
     if not (session.get("active_run_id") or session["queued_count"]):
         with suppress(OahError):  # Only the list of sessions depends on it, and a key may be read-only.
             metadata = {**session["metadata"], APPLIED: _get_last_run_id(session)}
             connection.client.update_session(session_id, metadata=metadata)
-    files = split_patch(patch)
-    list_files(files, err=False)
+    report_outcome(outcome, show_id(session_id), session.get("directory"))
     worktree = LocalWorktree(session_id, Path.cwd(), None)
     if commits := worktree.list_own_commits():
         click.echo(
@@ -134,9 +159,10 @@ def _apply(connection: Connection, name: str, *, announces: bool, unapplied: boo
             f"to keep its messages, undo the changes and run: git merge {worktree.branch}",
             err=True,
         )
-    if conflicts:
-        note = " (a binary file keeps your version)" if any(each.binary for each in files) else ""
-        print_error(format_cell(f"resolve the conflicts in {', '.join(conflicts)}{note}"))
+    if outcome.conflicts:
+        paths = ", ".join(map(click.format_filename, outcome.conflicts))
+        note = " (one without markers keeps your version, unless you deleted it)" * bool(outcome.unmarked)
+        print_error(format_cell(f"resolve the conflicts in {paths}{note}"))
         click.get_current_context().exit(Exit.FAILED)
 
 
@@ -294,24 +320,14 @@ def print_repository_results(run: RunReport, *, err: bool) -> None:
             click.echo(format_cell(f"pull request: {link}"), err=err)
 
 
-def _fetch_change(connection: Connection, session_id: str, *, unapplied: bool) -> bytes:
-    patch = connection.client.session_diff(session_id, unapplied=unapplied)
-    runs = connection.client.runs(session=session_id, limit=20)
+def _warn_of_gaps(runs: Sequence[documents.Run], patch: bytes, *, unapplied: bool) -> None:
+    """Say what a session's patch leaves out. `runs` are the session's latest ones."""
     if any(run["ended_at"] is None for run in runs):
         print_warning("the session has unfinished runs, whose changes are not included")
     summaries = (run["diff"] if unapplied else run["session_diff"] for run in runs)
     latest = next(filter(None, summaries), None)
     if latest and (latest["warning"] or not patch):
         click.echo(describe_diff(latest), err=True)
-    return patch
-
-
-def list_files(files: list[FilePatch], *, err: bool) -> None:
-    """Print each file with its kind of change and its line counts."""
-    for file in files:
-        counts = "binary" if file.binary else f"+{file.insertions} -{file.deletions}"
-        name = f"{file.old_path} -> {file.path}" if file.old_path else file.path
-        click.echo(f"{file.change:<9}{counts:<13} {format_cell(name)}", err=err)
 
 
 def describe_diff(summary: documents.DiffSummary) -> str:

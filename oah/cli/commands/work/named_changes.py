@@ -10,10 +10,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from oah.cli.commands.work.diffs import list_files
 from oah.cli.display.confirmation import confirm
 from oah.cli.display.output import emit_json, field, format_age, format_cell, json_option, print_list
-from oah.cli.display.patch_output import print_patch
+from oah.cli.display.patch_output import list_files, print_patch
 from oah.cli.display.waiting import progress_bar
 from oah.cli.errors import Exit, print_error, print_warning
 from oah.cli.parsing.arguments import DURATION, Parsed, file_option, omit_unset, read_input, workspace_option

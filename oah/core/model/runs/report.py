@@ -21,7 +21,8 @@ class DiffSummary:
         since_attempt: The first attempt whose changes are included.
         error: Why there is no patch. The counts are None in this case.
         warning: Git's message about files that it could not read, which the patch omits.
-        base: In the session diff of a lead's child, the lead's tree from which the patch starts.
+        base: In a session diff, the commit from which the patch starts. For a lead's child, it is the lead's tree.
+        head: In a session diff that starts from a commit, the session's own latest commit.
         unapplied: In the session diff of a child that has got newer files from its lead, its change since those files.
     """
 
@@ -35,6 +36,7 @@ class DiffSummary:
     warning: str | None = None
     contains_secret: bool = False
     base: str | None = None
+    head: str | None = None
     unapplied: DiffSummary | None = None
 
     @property

@@ -45,7 +45,7 @@ class SharedFiles(SharedTree):
         changed_submodules: The submodules with uncommitted work, which the child does not get.
         merge_bases: By a child's name and start tree, that tree with the part of its change that the lead has.
         reworked: By a child's name, the files in which the lead has undone some of that part.
-        reverted: By a child's name, the applied files that the lead has taken back. The child keeps its change of them.
+        reverted: By a child's name, the files of an apply that the lead has taken back. The child keeps that change.
     """
 
     directory: str
@@ -99,10 +99,15 @@ class Delivery:
 
 
 class Merge(TypedDict):
-    """The paths of an applied change. `is_repeat` means that the files had the change already.
+    """The paths of an applied change. A worker of release 0.9.0 sends fewer keys.
 
-    `reworked` has the files in which the lead has undone some lines of an earlier merge. Those stay undone.
-    `restored` has the files whose change the lead had reverted, and has now got again.
+    Attributes:
+        merged: The files that have changed without a conflict. `added` and `deleted` are among them.
+        is_repeat: Whether the files had the change already.
+        reworked: The files in which the lead has undone a part of an earlier merge. That part stays undone.
+        restored: The files whose change the lead had reverted, and has now got again.
+        filtered: The copies of the replaced files that had content which a filter keeps out of git.
+        recovery: A sentence about an interrupted apply that could not be rolled back completely.
     """
 
     merged: list[str]
@@ -111,6 +116,10 @@ class Merge(TypedDict):
     is_repeat: bool
     reworked: NotRequired[list[str]]
     restored: NotRequired[list[str]]
+    added: NotRequired[list[str]]
+    deleted: NotRequired[list[str]]
+    filtered: NotRequired[list[str]]
+    recovery: NotRequired[str]
 
 
 class ChildState(StrEnum):

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
-from enum import Enum, auto
 from fnmatch import fnmatchcase
 
+from oah.core.model.sessions.applies import Outcome
+from oah.core.model.sessions.delegation import Merge
 from oah.core.parsing.patch import FilePatch
 from oah.core.policy.runs.auto_answer import ASK_ALWAYS, AnswerRules, Deny, decide, describe_tool_call
 from oah.core.policy.sessions.path_rules import restricts_editing
@@ -68,60 +69,40 @@ def name_marker(side: str) -> str:
     return f">>>>>>> {side}"
 
 
-class Fate(Enum):
-    """What a lead has done with one file of an applied change."""
-
-    KEPT = auto()
-    REWORKED = auto()
-    """The lead has undone part of the change. This counts as the lead's own edit, so no merge restores that part."""
-    TAKEN_BACK = auto()
-    """The lead has reverted the file's whole change, which counts as unapplied again."""
-
-
-def find_fates(
-    files: Sequence[FilePatch], edits: Sequence[FilePatch], reset: Collection[str], *, fits: Callable[[FilePatch], bool]
-) -> list[Fate]:
-    """Return, for each file of a child's applied change, whether the lead has kept, reworked or reverted it.
-
-    If other lines have replaced a file's whole change, the lead may have rewritten the change, or reverted it and then
-    edited the file. This case counts as a revert if the lead has also reverted another file. Otherwise the next `apply`
-    would restore only half of the change.
-
-    Args:
-        edits: The diff from the child's version to the lead's files.
-        reset: The paths in `edits` whose content is the same as before the change.
-        fits: Returns whether a file's change would merge again without a conflict.
-    """
-    fates = [_find_fate(each, edits, reset, fits) for each in files]
-    if Fate.TAKEN_BACK in fates:
-        return [_find_fate(each, edits, reset, lambda _: True) for each in files]
-    return fates
+def summarize_merge(outcome: Outcome, *, reverted: Collection[str]) -> Merge:
+    """Return the paths of an apply for a lead. `reverted` has those that it had taken back before the latest task."""
+    conflicts = _show(outcome.conflicts)
+    files = [each for each in outcome.files if each.path not in conflicts]
+    added = {each.path for each in files if each.change in ("added", "renamed")}
+    deleted = {each.old_path or each.path for each in files if each.change in ("deleted", "renamed")}
+    merged = sorted({*(each.path for each in files), *deleted})
+    return Merge(
+        merged=merged,
+        added=sorted(added - deleted),
+        deleted=sorted(deleted - added),
+        conflicts=conflicts,
+        withheld=_show(outcome.withheld),
+        is_repeat=outcome.is_repeat,
+        reworked=_show(outcome.undone),
+        restored=sorted({*_show(outcome.restored), *(each for each in merged if each in reverted)}),
+        filtered=_show(f"{outcome.copies}/{each}" for each in outcome.filtered),
+    )
 
 
-def _find_fate(
-    file: FilePatch, edits: Sequence[FilePatch], reset: Collection[str], fits: Callable[[FilePatch], bool]
-) -> Fate:
-    edit = next((each for each in edits if (each.old_path or each.path) == file.path), None)
-    is_moved = edit is not None and edit.path not in (file.path, file.old_path)
-    if file.path in reset and not is_moved:
-        return Fate.TAKEN_BACK
-    own, later = _count_lines(file), _count_lines(edit) if edit else Counter()
-    undone = [line for line, count in own.items() if count * later[line] < 0]
-    if not undone:
-        return Fate.KEPT
-    is_gone = all(count * (count + later[line]) <= 0 for line, count in own.items())
-    return Fate.TAKEN_BACK if is_gone and not is_moved and fits(file) else Fate.REWORKED
+def _show(paths: Iterable[str]) -> list[str]:
+    """Return paths as valid text. A file's name need not be UTF-8."""
+    return [each.encode(errors="surrogateescape").decode(errors="replace") for each in paths]
 
 
 def list_undone(whole: Sequence[FilePatch], latest: Sequence[FilePatch], edits: Sequence[FilePatch]) -> list[str]:
-    """Return the files in which a lead has undone work that it had applied before the child's latest task.
+    """Return the files in which a checkout has undone work of a session that it had applied.
 
     That work is part of the merge's base, so no merge brings it back.
 
     Args:
-        whole: The child's change over all tasks.
-        latest: Its change since the start of the latest task.
-        edits: The lead's change since then.
+        whole: The session's whole change.
+        latest: The session's change since the merge's base.
+        edits: The checkout's change since the merge's base.
     """
     by_child, by_lead = ({each.old_path or each.path: each for each in files} for files in (latest, edits))
     return [each.path for each in whole if _is_undone(each, by_child.get(each.path), by_lead.get(each.path))]

@@ -145,8 +145,16 @@ def describe_child(child: Child, *, sees_files: bool, reason: WaitReason | None 
 def describe_merge(name: str, merge: Merge) -> str:
     """Describe the outcome of `apply`."""
     lines = [f"The change of {name} was already applied, and nothing was changed now."] if merge["is_repeat"] else []
-    if merge["merged"]:
-        lines.append(f"Merged into your files, without a commit: {_list_paths(merge['merged'])}")
+    deleted = merge.get("deleted", ())
+    listed = {
+        "Merged into your files, without a commit": [each for each in merge["merged"] if each not in deleted],
+        "New among these": merge.get("added"),
+        "Deleted from your files": deleted,
+        "A filter keeps some content out of git, so only these copies of the replaced files have it": (
+            merge.get("filtered")
+        ),
+    }
+    lines += (f"{text}: {_list_paths(paths)}" for text, paths in listed.items() if paths)
     if merge["conflicts"]:
         lines.append(f"Conflicts to resolve: {_list_paths(merge['conflicts'])}")
         lines.append(
@@ -161,6 +169,8 @@ def describe_merge(name: str, merge: Merge) -> str:
     if restored := merge.get("restored"):
         lines.append(f"This brought back work that you had reverted in: {_list_paths(restored)}")
     lines += _describe_reworked(merge.get("reworked", ()))
+    if recovery := merge.get("recovery"):
+        lines.append(f"Warning: {recovery}")
     return "\n".join(lines) or f"Your files already have the change of {name}."
 
 
@@ -178,7 +188,10 @@ def describe_next_task(name: str, files: SharedFiles | None) -> str:
 
 
 def _describe_reworked(paths: Sequence[str]) -> list[str]:
-    sentence = "You have changed or removed some of its applied lines, and those stay as you have them in"
+    sentence = (
+        "You have changed or removed some of its applied lines. Unless you use apply with "
+        'from_base="yes", those stay as you have them in'
+    )
     return [f"{sentence}: {_list_paths(paths)}"] * bool(paths)
 
 

@@ -62,6 +62,13 @@ class Offer:
 
 _SEND = Tool("send", 'Message a child by name, or "all". It wakes a finished child.', ("to", "text"))
 _STOP = Tool("stop", "Cancel a child's work. It keeps its files.", ("name",))
+_APPLY = Tool(
+    "apply",
+    "Merge a finished child's change into your files, and name any conflicts. from_base: also what you undid.",
+    ("name",),
+    ("from_base",),
+    {"from_base": ("yes", "no")},
+)
 _REREAD = ("name", "page")
 _LIST = Tool("list", "List the children with their state, change and cost.")
 
@@ -84,7 +91,7 @@ def offer_to_lead(agents: Sequence[str]) -> Offer:
             _SEND,
             Tool("wait", lead_wait, (), (*_REREAD, "seconds")),
             _LIST,
-            Tool("apply", "Merge a finished child's change into your files, and name any conflicts.", ("name",)),
+            _APPLY,
             _STOP,
         ),
     )

@@ -130,9 +130,18 @@ _OPERATIONS: tuple[Callable[..., object], ...] = (
 )
 
 
-def serve() -> None:
+def load_operations(*, for_journal: bool) -> tuple[Callable[..., object], ...]:
+    """Return a server's operations. Those of the journal need imports that would slow every other server's start."""
+    if not for_journal:
+        return _OPERATIONS
+    from oah.files import journal  # noqa: PLC0415 - see above
+
+    return journal.SANDBOXED
+
+
+def serve(offered: tuple[Callable[..., object], ...]) -> None:
     """Answer requests until the worker closes the socket or sends none for a while."""
-    by_name = {each.__name__: each for each in _OPERATIONS}
+    by_name = {each.__name__: each for each in offered}
     channel = socket.socket(fileno=0)
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     while select.select([channel], [], [], IDLE_SECONDS)[0] and (descriptors := network.receive(0)[1]):

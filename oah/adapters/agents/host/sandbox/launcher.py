@@ -30,6 +30,8 @@ NESTING_PROBE = ()
 """The command line that runs `nested.probe`. The agents' user may be unable to start Python for it."""
 FILE_SERVER = ("",)
 """The command line that runs `file_server.serve`."""
+JOURNAL_SERVER = ("", "journal")
+"""The same, with the operations of `oah.files.journal`."""
 _WORKER = 0
 
 
@@ -94,8 +96,11 @@ def _become(
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, which would survive exec.
         signal.signal(number, signal.SIG_DFL)
     os.umask(0o022)
-    if argv == FILE_SERVER:  # The sandbox may hide this installation.
-        from oah.adapters.agents.host.sandbox.file_server import serve  # noqa: PLC0415 - other commands stay lean
+    is_server = argv in (FILE_SERVER, JOURNAL_SERVER)
+    if is_server:  # The sandbox may hide this installation.
+        from oah.adapters.agents.host.sandbox import file_server  # noqa: PLC0415 - other commands stay lean
+
+        operations = file_server.load_operations(for_journal=argv == JOURNAL_SERVER)
     mechanism, rules, uid, gid, ports = sandbox
     confine(mechanism, rules, uid, gid, parent, None, ports)
     prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # A change of the user would clear it.
@@ -104,10 +109,10 @@ def _become(
     os.chdir(cwd)
     if argv == NESTING_PROBE:
         nested.probe()
-    if argv == FILE_SERVER:
+    if is_server:
         prctl(PR_SET_DUMPABLE, 0)  # An agent of the same user must not write the replies.
         os.close(parent)
-        serve()  # type: ignore[possibly-undefined]
+        file_server.serve(operations)  # type: ignore[possibly-undefined]
         os._exit(0)
     execute(list(argv), env)
 

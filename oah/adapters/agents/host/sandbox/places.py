@@ -37,10 +37,18 @@ class SandboxedCalls:
     """Runs file operations in one session's sandbox. Thread-safe.
 
     A server starts at the first call, and ends by itself after a few idle seconds. `confine` describes its sandbox,
-    and returns None on a host that has none. `seconds` is the deadline of each call.
+    and returns None on a host that has none. `seconds` is the deadline of each call. `server` selects the operations.
     """
 
-    def __init__(self, confine: Callable[[], Confinement | None], owner: Owner, *, seconds: int) -> None:
+    def __init__(
+        self,
+        confine: Callable[[], Confinement | None],
+        owner: Owner,
+        *,
+        seconds: int,
+        server: tuple[str, ...] = FILE_SERVER,
+    ) -> None:
+        self._argv = server
         self._seconds = seconds
         self._confine = confine
         self._owner = owner
@@ -58,7 +66,7 @@ class SandboxedCalls:
             self._stop()
             uid, gid = self._owner
             self._server = _Server(
-                Command(argv=FILE_SERVER, confinement=self._confine(), uid=uid, gid=gid), self._seconds
+                Command(argv=self._argv, confinement=self._confine(), uid=uid, gid=gid), self._seconds
             )
             return cast("T", self._server.call(operation.__name__, arguments))
 

@@ -1,0 +1,176 @@
+"""Build, compare and merge git trees without changing a working tree. `scripts/trees.sh` has the git commands."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Protocol, TypeVar
+
+from oah.core.parsing.patch import FilePatch, split_patch
+
+T = TypeVar("T")
+
+SUBMODULE = "160000 "
+"""The start of a submodule's entry."""
+_MAX_ARGUMENTS = 200
+_NAME = re.compile(r"[0-9a-f]{4,64}|HEAD")
+
+
+class Shell(Protocol):
+    """Runs commands in one checkout, with the rights of its user. Methods raise OahError or OSError."""
+
+    @property
+    def top(self) -> str:
+        """The top of the working tree."""
+        ...
+
+    @property
+    def scratch(self) -> str:
+        """The path of a private git index. Temporary files have names that start with it."""
+        ...
+
+    def call(self, *words: str, stdin: bytes = b"", tolerate: tuple[int, ...] = ()) -> bytes:
+        """Run a function of `scripts`, and return its output."""
+        ...
+
+    def operate(self, operation: Callable[..., T], *arguments: object) -> T:
+        """Run a function of `oah.files.journal`."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Merged:
+    """The result of a merge. The tree has the conflicting files as git would leave them in a working tree."""
+
+    tree: str
+    conflicts: frozenset[str] = frozenset()
+
+
+class Trees:
+    """The trees of one repository. An *entry* is a mode and an object ID, or an empty text for a missing file."""
+
+    def __init__(self, shell: Shell) -> None:
+        self.shell = shell
+        self._differences: dict[tuple[str, str], dict[str, tuple[str, str]]] = {}
+
+    @cached_property
+    def empty(self) -> str:
+        """The tree without files."""
+        return self._read("g", "mktree")
+
+    def resolve(self, names: Iterable[str | None], kind: str) -> dict[str, str]:
+        """Return the full ID of each name that leads to an object of a kind in this repository."""
+        wanted = [each for each in dict.fromkeys(names) if each and _NAME.fullmatch(each)]
+        if not wanted:
+            return {}
+        request = "".join(f"{each}^{{{kind}}}\n" for each in wanted).encode()
+        lines = self._read("g", "cat-file", "--batch-check=%(objectname)", stdin=request).splitlines()
+        return {name: line for name, line in zip(wanted, lines, strict=True) if " " not in line}
+
+    def commit(self, tree: str, parents: Iterable[str] = ()) -> str:
+        """Return a new commit that no ref names."""
+        options = (word for each in dict.fromkeys(parents) for word in ("-p", each))
+        return self._read("commit_tree", "-m", "Version", *options, tree)
+
+    def find_merge_bases(self, commit: str, others: Sequence[str]) -> list[str]:
+        """Return the best common ancestors of a commit and a merge of the others."""
+        return self._read("g", "merge-base", "--all", commit, *others).split()
+
+    def edit(self, tree: str, entries: Mapping[str, str]) -> str:
+        """Return a tree with other entries for some paths."""
+        if not entries:
+            return tree
+        ordered = sorted(entries.items(), key=lambda each: bool(each[1]))  # Removals make room for files.
+        lines = (f"{entry or '0 ' + '0' * len(tree)}\t{path}" for path, entry in ordered)
+        return self._read("edit_tree", tree, stdin=join_paths(lines))
+
+    def add_files(self, tree: str, paths: Collection[str]) -> str:
+        """Return a tree with the working tree's version of some files."""
+        return self._read("add_files", tree, stdin=join_paths(paths)) if paths else tree
+
+    def patch(self, tree: str, parts: Iterable[FilePatch]) -> str:
+        """Return the tree that results from a patch."""
+        text = b"".join(each.text for each in parts)
+        return self._read("patch_tree", tree, stdin=text) if text else tree
+
+    def list_entries(self, tree: str) -> dict[str, str]:
+        """Return the entry of each file."""
+        rows = (each.partition("\t") for each in self.list_paths("g", "ls-tree", "-rz", "--full-tree", tree))
+        return {path: f"{fields[:6]} {fields.rpartition(' ')[2]}" for fields, _, path in rows}
+
+    def compare(self, old: str, new: str) -> dict[str, tuple[str, str]]:
+        """Return the old and the new entry of each file that differs between two trees or commits."""
+        if old == new:
+            return {}
+        if (old, new) not in self._differences:
+            fields = self.list_paths("g", "diff-tree", "-r", "-z", "--ignore-submodules=none", old, new)
+            rows = ((path, *status[1:].split()) for status, path in zip(fields[::2], fields[1::2], strict=True))
+            self._differences[old, new] = {
+                path: (_name_entry(old_mode, old_id), _name_entry(new_mode, new_id))
+                for path, old_mode, new_mode, old_id, new_id, _ in rows
+            }
+        return self._differences[old, new]
+
+    def list_edits(self, old: str, new: str, *options: str) -> list[FilePatch]:
+        """Return the patch between two trees by file. It has binary content only with the option `--binary`."""
+        if old == new:
+            return []
+        command = ("g", "diff-tree", "-p", "-M", "--no-ext-diff", "--no-textconv", *options, old, new)
+        return split_patch(self.shell.call(*command))
+
+    def merge(
+        self, bases: Sequence[str], ours: str, theirs: str, labels: tuple[str, str] = ("ours", "theirs")
+    ) -> Merged:
+        """Merge two trees as `git merge` would. Several bases must be commits."""
+        if ours == theirs or [theirs] == [*bases]:
+            return Merged(ours)
+        merged = self._merge(ours, theirs, *labels, "", *bases)
+        if not merged.conflicts:
+            return merged
+        # A file that was committed before its rule for line endings would otherwise conflict in every line.
+        again = self._merge(ours, theirs, *labels, "renormalize", *bases)
+        differences = self.compare(merged.tree, again.tree)
+        cured = {path: differences[path][1] for path in merged.conflicts - again.conflicts if path in differences}
+        return Merged(self.edit(merged.tree, cured), merged.conflicts.difference(cured))
+
+    def list_marked(self, tree: str | None, paths: Iterable[str], markers: Sequence[str]) -> list[str]:
+        """Return the files with a line that starts with one of the markers, in a tree or else in the working tree."""
+        search = ("g", "--literal-pathspecs", "grep", "-lzE", "-e", f"^({'|'.join(markers)})")
+        command = (*search, tree) if tree else (*search, "--no-index")
+        ordered = sorted(paths)
+        chunks = (ordered[start : start + _MAX_ARGUMENTS] for start in range(0, len(ordered), _MAX_ARGUMENTS))
+        found = (path for chunk in chunks for path in self.list_paths(*command, "--", *chunk, tolerate=(1,)))
+        return [path.removeprefix(f"{tree}:") for path in found]
+
+    def list_paths(self, *words: str, stdin: bytes = b"", tolerate: tuple[int, ...] = ()) -> list[str]:
+        """Run a shell function that prints NUL-terminated paths, and return those paths."""
+        return os.fsdecode(self.shell.call(*words, stdin=stdin, tolerate=tolerate)).split("\0")[:-1]
+
+    def _merge(self, *arguments: str) -> Merged:
+        tree, _, listing = os.fsdecode(self.shell.call("merge_trees", *arguments)).partition("\n")
+        return Merged(tree, frozenset(each.partition("\t")[2] for each in listing.split("\0")[:-1]))
+
+    def _read(self, *words: str, stdin: bytes = b"") -> str:
+        return self.shell.call(*words, stdin=stdin).decode(errors="replace").strip()
+
+
+def join_paths(paths: Iterable[str]) -> bytes:
+    """Return the input for a git command with the option `-z`."""
+    return os.fsencode("".join(f"{each}\0" for each in paths))
+
+
+def show_path(path: str) -> str:
+    """Return a path as valid text, for a reply or a message."""
+    return os.fsencode(path).decode(errors="replace")
+
+
+def list_names(parts: Iterable[FilePatch]) -> set[str]:
+    """Return the old and the new path of each file of a patch, as the file system spells them."""
+    return {os.fsdecode(name) for each in parts for name in each.raw_paths}
+
+
+def _name_entry(mode: str, object_id: str) -> str:
+    return f"{mode} {object_id}" if int(mode) else ""

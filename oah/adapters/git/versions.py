@@ -1,0 +1,126 @@
+"""Rebuild the versions of a session's files from their patches, as trees and commits in a checkout's repository."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+
+from oah.adapters.git.trees import SUBMODULE, Trees, list_names
+from oah.adapters.git.working_files import WorkingFiles
+from oah.core.model.sessions.applies import Change
+from oah.core.parsing.patch import FilePatch, split_patch
+from oah.errors import Conflict, OahError
+
+_FETCH = "run `git fetch` if you lack the session's base commit, or apply it on a new branch from there"
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """A session's files as a tree, with the tree from which their patch starts."""
+
+    base: str
+    tree: str
+
+
+class Versions:
+    """The newest change of one series, and the earlier changes that were applied.
+
+    If the repository lacks a change's base, or an older worker has not recorded it, the base is put together from the
+    objects that the patch names. Methods raise OahError or OSError.
+
+    Attributes:
+        base: The tree from which the newest change starts.
+    """
+
+    def __init__(self, trees: Trees, newest: Change, earlier: Sequence[Change], before: Mapping[str, str]) -> None:
+        """`before` has the entries that the checkout's files had before the earlier changes."""
+        self._trees = trees
+        self._newest = newest
+        changes = (*earlier, newest)
+        self._bases = trees.resolve((each.base for each in changes), "tree")
+        self._commits = trees.resolve(
+            ("HEAD", *(name for each in changes for name in (each.base, each.head))), "commit"
+        )
+        self._built: dict[tuple[str | None, bytes], Version] = {}
+        self.base = self._bases.get(newest.base or "") or self._guess_base(changes, before)
+
+    def build(self, change: Change, keeps: Callable[[FilePatch], bool] = lambda _: True) -> Version:
+        """Return a change's version, with only the files that `keeps` accepts. Raises Conflict."""
+        parts = [each for each in split_patch(change.patch) if keeps(each)]
+        key = (change.base, b"".join(each.text for each in parts))
+        if key not in self._built:
+            base = self.base if change is self._newest else self._find_base(change, parts)
+            try:
+                self._built[key] = Version(base, self._trees.patch(base, parts))
+            except OahError as error:
+                raise Conflict(error.message, hint=_FETCH) from error
+        return self._built[key]
+
+    def find_merge_bases(self, newest: Version, applied: tuple[Change, Version] | None) -> list[str]:
+        """Return the bases that `git merge` would use if each version were a commit, and the checkout had merged one.
+
+        The checkout always counts as descending from the session's base. Otherwise a session that started on another
+        branch would bring that branch along.
+        """
+        if self._newest.base not in self._commits:
+            return [applied[1].tree if applied else self.base]
+        shared = [self._commits[self._newest.base]]
+        if applied is not None:
+            shared.append(self._trees.commit(applied[1].tree, self._list_parents(applied[0]) or shared))
+        theirs = self._trees.commit(newest.tree, [*self._list_parents(self._newest), *shared])
+        return self._trees.find_merge_bases(theirs, [*filter(None, [self._commits.get("HEAD")]), *shared])
+
+    def _list_parents(self, change: Change) -> list[str]:
+        names = (change.head, change.base) if change.base in self._commits else ()
+        return [self._commits[name] for name in names if name in self._commits]
+
+    def _find_base(self, change: Change, parts: Sequence[FilePatch]) -> str:
+        is_exact = change.base in self._bases and self._newest.base in self._bases
+        return self._bases[change.base or ""] if is_exact else self._restore_sources(self.base, parts)
+
+    def _guess_base(self, changes: Sequence[Change], before: Mapping[str, str]) -> str:
+        patches = [split_patch(each.patch) for each in changes]
+        known = [self._bases[each.base] for each in changes if each.base in self._bases]
+        tree = known[-1] if known else self._read_originals([each for parts in patches for each in parts], before)
+        for parts in patches[-2:]:
+            tree = self._restore_sources(tree, parts)
+        return tree
+
+    def _read_originals(self, parts: Sequence[FilePatch], before: Mapping[str, str]) -> str:
+        """Return the checkout's own files, as far as possible from before it renamed or merged those of a patch."""
+        files = WorkingFiles(self._trees, self._find_commit_with(parts))
+        files.read(names := list_names(parts))
+        before = {path: entry for path, entry in before.items() if path in names}
+        stored = self._trees.resolve((entry[7:] for entry in before.values()), "blob")
+        originals = {path: entry for path, entry in before.items() if not entry or entry[7:] in stored}
+        for each in parts:  # A mere rename names no object.
+            old, new = map(os.fsdecode, each.raw_paths)
+            if not (each.source_id or files.exists(old) or originals.get(old)):
+                originals[old] = files.get_entry(new)
+        return self._trees.edit(files.tree, originals)
+
+    def _find_commit_with(self, parts: Sequence[FilePatch]) -> str:
+        """Return the tree of the checkout's latest commit that still has the files which a patch modifies."""
+        if "HEAD" not in self._commits:
+            return self._trees.empty
+        present = self._trees.list_entries("HEAD")
+        sources = {os.fsdecode(each.raw_paths[0]) for each in parts if each.change in ("modified", "renamed")}
+        commits = ["HEAD"]
+        for path in sorted(sources.difference(present)):
+            search = ("g", "--literal-pathspecs", "rev-list", "-1", "--parents", "HEAD", "--", path)
+            commits += self._trees.shell.call(*search).decode().split()[1:2]
+        oldest = self._trees.shell.call("g", "merge-base", "--octopus", *commits).decode().strip()
+        return self._trees.resolve([oldest], "tree")[oldest]
+
+    def _restore_sources(self, tree: str, parts: Sequence[FilePatch]) -> str:
+        """Return a tree with the old version of each file of a patch, if the repository has that object."""
+        stored = self._trees.resolve((each.source_id for each in parts if each.change != "added"), "blob")
+        entries = {os.fsdecode(each.raw_paths[1]): "" for each in parts if each.change in ("added", "renamed")}
+        for each in parts:
+            path = os.fsdecode(each.raw_paths[0])
+            if each.source_id in stored:
+                entries[path] = f"{each.modes[0]} {stored[each.source_id]}"
+            elif f"{each.modes[0]} " == SUBMODULE:
+                entries[path] = SUBMODULE + each.text.partition(b"\n-Subproject commit ")[2][: len(tree)].decode()
+        return self._trees.edit(tree, entries)

@@ -1,0 +1,44 @@
+"""Apply a session's change to a user's checkout as `oah session apply` does, but without a real server."""
+
+import hashlib
+
+from oah.adapters.git.apply import Request
+from oah.api.schemas.results import diff_document
+from oah.cli.repositories.local_checkout import open_checkout
+from oah.cli.repositories.session_change import fetch_change
+from oah.core.model.sessions.applies import WHOLE, Change
+from oah.errors import NotFound
+
+
+class Server:
+    """Answers the SDK's calls about one session's diff. A lead's child also has a `pack`."""
+
+    def __init__(self, blobs, summary, pack=None):
+        self._blobs, self._summary, self._pack = blobs, summary, pack
+
+    def runs(self, **_):
+        return [{"ended_at": "2026-01-01T00:00:00Z", "diff": None, "session_diff": diff_document(self._summary)}]
+
+    def session_diff(self, _session, *, unapplied=False):
+        blob = (self._summary.for_lead if unapplied else self._summary).blob
+        return self._blobs.get(blob) if blob else b""
+
+    def session_diff_base(self, _session, *, unapplied=False):
+        if self._pack is None:
+            raise NotFound("no child")
+        return self._pack
+
+
+def apply_session(server, directory, session_id, *, unapplied=False, **options):
+    change = fetch_change(server, session_id, unapplied=unapplied)
+    with open_checkout(directory) as checkout:
+        if change.pack:
+            checkout.add_objects(change.pack)
+        return checkout.apply(Request(session_id=session_id, changes=change.changes, series=change.series, **options))
+
+
+def apply_patch(patch, directory, session_id):
+    """Apply a patch whose base is not recorded, as by an older worker, and return the conflicts."""
+    change = Change(patch=patch, digest=hashlib.sha256(patch).hexdigest())
+    with open_checkout(directory) as checkout:
+        return checkout.apply(Request(session_id=session_id, changes={WHOLE: change})).conflicts
