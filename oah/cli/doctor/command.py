@@ -21,7 +21,7 @@ from oah.cli.configuration import find_ignored_settings
 from oah.cli.display.output import STATUS_COLOURS, emit_json, json_option
 from oah.cli.doctor.bus import build_status_document, check_bus_status, examine_bus
 from oah.cli.doctor.consistency import check_consistency, check_epoch
-from oah.cli.doctor.execution import examine_blobs, examine_isolation, examine_spawn
+from oah.cli.doctor.execution import examine_blobs, examine_git, examine_isolation, examine_spawn
 from oah.cli.doctor.files import check_unsaved_pods, examine_files, examine_stored_files
 from oah.cli.doctor.findings import (
     ClockReading,
@@ -80,6 +80,7 @@ def doctor(ctx: click.Context, connection: Connection, /, *, direct: bool, probe
     findings = [*check_settings(settings, list(find_ignored_settings().values())), *check_platform(settings)]
     findings += check_election(settings)
     findings += run_check("isolation", lambda: examine_isolation(settings))
+    findings += run_check("git", examine_git)
     findings += examine_stores(settings) + examine_cluster(settings) if direct else examine_api(connection)
     if probe:
         findings += run_check("probe", lambda: probe_deployment(connection))

@@ -1,7 +1,9 @@
-"""Direct checks of what a run needs besides the queue: an isolated agent process and the blob store."""
+"""Direct checks of what a run needs besides the queue: an isolated agent process, git and the blob store."""
 
 from __future__ import annotations
 
+import re
+import subprocess
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -40,3 +42,20 @@ def examine_isolation(settings: Settings) -> Iterator[Finding]:
         yield (fail if settings.worker.isolation == "required" else warn)("isolation", *gap)
     elif sandbox := build_sandbox(settings):
         yield ok("isolation", f"agents on this host are isolated with {sandbox.mechanism}")
+
+
+def examine_git() -> Iterator[Finding]:
+    """Check the version of this host's git, which diffs, delegation and `oah session apply` need."""
+    from oah.adapters.git.command import OLDEST_GIT
+
+    hint = f"install git {'.'.join(map(str, OLDEST_GIT))} or newer on the workers, and where you apply changes"
+    try:
+        output = subprocess.run(("git", "version"), capture_output=True, timeout=30, check=False).stdout
+    except (OSError, subprocess.TimeoutExpired):
+        output = b""
+    if (found := re.search(r"(\d+)\.(\d+)\S*", output.decode(errors="replace"))) is None:
+        yield warn("git", "git cannot be run on this host", hint)
+    elif (int(found[1]), int(found[2])) < OLDEST_GIT:
+        yield warn("git", f"git {found[0]} on this host is too old", hint)
+    else:
+        yield ok("git", f"git {found[0]} is installed on this host")
