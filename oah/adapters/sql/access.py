@@ -11,18 +11,21 @@ from sqlalchemy import Connection, delete, func, insert, or_, select, update
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.decoding import decode_readable
+from oah.adapters.sql.db.documents import Document
 from oah.adapters.sql.db.rows import KEY_COLUMNS, WORKSPACE_COLUMNS, api_key_from_row, workspace_from_row
-from oah.adapters.sql.db.session_fields import encode_template
+from oah.adapters.sql.db.session_fields import SESSION_TEMPLATE
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.schema.access import pool_reservations
 from oah.adapters.sql.schema.fleet import workspace_rates
 from oah.adapters.sql.schema.runs import api_keys, sessions, workspaces
 from oah.core.model.access.workspace import ApiKey, Scope, SignInKind, Workspace
+from oah.core.model.fields import SESSION_SHAPE, WORKTREE_SHAPE
 from oah.core.model.ids import KeyId, WorkspaceId
 from oah.core.model.runs.run import RecoveryStrategy
 from oah.errors import Conflict, InvalidRequest, NotFound
 
+_DOCUMENTS = (Document(workspaces.c.defaults, SESSION_SHAPE), Document(workspaces.c.worktree, WORKTREE_SHAPE))
 WORKSPACE_CHANGES = frozenset(
     {
         "name",
@@ -125,7 +128,10 @@ class AccessRepository(Repository):
             if changes:
                 values = dict(changes)
                 if values.get("defaults"):
-                    values["defaults"] = encode_template(values["defaults"])
+                    values["defaults"] = SESSION_TEMPLATE.encode(values["defaults"])
+                for document in _DOCUMENTS:
+                    if values.get(column := document.column.name):
+                        values[column] = document.over_row(connection, {"id": found.id}, values[column])
                 connection.execute(update(workspaces).where(workspaces.c.id == found.id).values(**values))
                 write_audit_entries(
                     connection,

@@ -6,37 +6,48 @@ from collections.abc import Collection
 from dataclasses import asdict
 from typing import Any
 
-from sqlalchemy import Row, delete, func, select, update
+from sqlalchemy import Connection, Row, delete, func, select, update
 
 from oah.adapters.sql.columns import in_values, now, to_us
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.db.documents import USAGE_SHAPE, Document
 from oah.adapters.sql.db.rows import to_datetime
-from oah.adapters.sql.db.session_fields import decode_template, encode_template
+from oah.adapters.sql.db.session_fields import RUN_TEMPLATE, SESSION_TEMPLATE
 from oah.adapters.sql.db.text import sanitize_json, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schema.changes import change_firings, change_members, changes, forge_requests
 from oah.core.model.changes.change import Change, Member, MemberKey, PendingFiring, StartRequest
+from oah.core.model.fields import RUN_SHAPE, SESSION_SHAPE
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.providers.usage import Usage
 from oah.core.model.runs.report import usage_from_dict
 from oah.core.model.runs.schedule import Overlap
 from oah.core.model.sessions.session import Session
+from oah.core.model.stored import Shape
 from oah.core.policy.changes.pacing import RequestKind, Window, reserve
 from oah.errors import RequestError
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
 _STATE_FIELDS = ("branch", "branch_number", "prompts", "round", "options", "limits", "texts")
+_STATE = Document(change_members.c.state, Shape(_STATE_FIELDS))
+_EARLIER_USAGE = Document(change_members.c.earlier_usage, USAGE_SHAPE)
+_OPTIONS = Document(
+    changes.c.options, Shape({"session", "newer_session", "run"}, {"session": SESSION_SHAPE, "run": RUN_SHAPE})
+)
 
 
 class ChangeRepository(Repository):
     """Stores changes, each of which runs one prompt or script in many git repositories. Implements `ChangeStore`."""
 
     def put_change(self, change: Change) -> None:
-        options = sanitize_json({"session": encode_template(change.session), "run": change.run})
+        options = sanitize_json(
+            {"session": SESSION_TEMPLATE.encode(change.session), "run": RUN_TEMPLATE.encode(change.run)}
+        )
         key = {"workspace_id": change.workspace_id, "name": change.name}
         with self._transaction() as transaction:
+            options = _OPTIONS.over_row(transaction.connection, key, options)
             row = transaction.upsert(changes).values(
                 **key, options=options, created_by=change.created_by, created_at=now()
             )
@@ -76,11 +87,12 @@ class ChangeRepository(Repository):
                 "is_stopped": member.is_stopped,
                 "earlier_usage": asdict(member.earlier_usage),
             }
-        change = update(change_members).filter_by(**asdict(member.key), version=member.version).values(values)
+        change = update(change_members).filter_by(**asdict(member.key), version=member.version)
         # A worker locks the session before the member too.
         with self._transaction([run.session_id] if session is None else []) as transaction:
             _ensure_member(transaction, member.key)
-            if not transaction.connection.execute(change).rowcount:
+            values = _keep_unknown_keys(transaction.connection, member.key, values)
+            if not transaction.connection.execute(change.values(values)).rowcount:
                 return None
             if session is not None:
                 insert_session(transaction.connection, session)
@@ -106,6 +118,7 @@ class ChangeRepository(Repository):
 
     def _update_member(self, key: MemberKey, **values: Any) -> None:
         with self._database.write() as connection:
+            values = _keep_unknown_keys(connection, key, values)
             connection.execute(update(change_members).filter_by(**asdict(key)).values(values))
 
     def list_firings(self, schedule_id: str | None = None) -> list[PendingFiring]:
@@ -156,6 +169,11 @@ def put_firing(transaction: Transaction, firing: PendingFiring) -> None:
     transaction.connection.execute(row.on_conflict_do_update(index_elements=["schedule_id"], set_=values))
 
 
+def _keep_unknown_keys(connection: Connection, key: MemberKey, values: dict[str, Any]) -> dict[str, Any]:
+    written = {each.column.name: each for each in (_STATE, _EARLIER_USAGE) if each.column.name in values}
+    return values | {name: each.over_row(connection, asdict(key), values[name]) for name, each in written.items()}
+
+
 def _ensure_member(transaction: Transaction, key: MemberKey) -> None:
     transaction.insert_or_ignore(
         change_members, **asdict(key), version=0, is_withdrawn=False, is_stopped=False, state={}
@@ -168,8 +186,8 @@ def _change_from_row(row: Row[Any]) -> Change:
         workspace_id=row.workspace_id,
         name=row.name,
         # Release 0.8.0 kept its new fields apart.
-        session=decode_template(row.options["session"]) | row.options.get("newer_session", {}),
-        run=row.options["run"],
+        session=SESSION_TEMPLATE.decode(row.options["session"]) | row.options.get("newer_session", {}),
+        run=RUN_TEMPLATE.decode(row.options["run"]),
         created_by=row.created_by,
         created_at=to_datetime(row.created_at),
     )

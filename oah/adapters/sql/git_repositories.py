@@ -9,13 +9,16 @@ from typing import Any
 from sqlalchemy import Connection, delete, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.db.documents import CHECKOUT, Document
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.pull_requests import record_opening
 from oah.adapters.sql.schema.results import repositories
 from oah.adapters.sql.schema.runs import runs, sessions
+from oah.core.model.fields import REPOSITORY_SHAPE
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.repositories.repository import Checkout, FileCopy, decode_repository, from_stored
 from oah.core.model.runs.report import DiffSummary, report_from_dict
+from oah.core.model.stored import pick
 from oah.core.policy.repositories.definitions import follow
 from oah.core.policy.storage.spare_directories import SpareKey
 from oah.errors import NotFound
@@ -25,15 +28,18 @@ _SESSIONS_PER_TRANSACTION = 100
 _SEARCHED_SESSIONS = 5_000
 """The most sessions to read in search of one pool's sessions, because no index includes the pool."""
 _SERVED_SESSIONS = 100
+_FIELDS = Document(repositories.c.fields, REPOSITORY_SHAPE)
 
 
 class GitDefinitionRepository(Repository):
     """Stores workspaces' git repository definitions and sessions' checkout records. Implements `RepositoryStore`."""
 
     def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:
-        values, previous = {"fields": dict(fields)}, self.list_repositories(workspace_id).get(name)
+        previous = self.list_repositories(workspace_id).get(name)
+        key = {"workspace_id": workspace_id, "name": name}
         with self._transaction() as transaction:
-            row = transaction.upsert(repositories).values(workspace_id=workspace_id, name=name, **values)
+            values = {"fields": _FIELDS.over_row(transaction.connection, key, dict(fields))}
+            row = transaction.upsert(repositories).values(**key, **values)
             transaction.connection.execute(
                 row.on_conflict_do_update(index_elements=["workspace_id", "name"], set_=values)
             )
@@ -60,7 +66,8 @@ class GitDefinitionRepository(Repository):
                 definition = {"name": name, **decode_repository(fields)}
                 rows = connection.execute(select(sessions.c.id, sessions.c.options).where(sessions.c.id.in_(batch)))
                 for session_id, options in rows.all():
-                    updated = {**options, "repository": follow(options["repository"], definition, previous)}
+                    followed = follow(options["repository"], definition, previous)
+                    updated = {**options, "repository": REPOSITORY_SHAPE.write(followed, over=options["repository"])}
                     if updated != options:
                         connection.execute(update(sessions).filter_by(id=session_id).values(options=updated))
 
@@ -69,7 +76,7 @@ class GitDefinitionRepository(Repository):
         with self._database.read() as connection:
             rows = connection.execute(query).all()
         return {
-            row.name: {"name": row.name, **decode_repository(row.fields)}
+            row.name: {"name": row.name, **_decode_definition(row.fields)}
             for row in rows
             if isinstance(row.fields, dict) and "url" in row.fields
         }
@@ -83,14 +90,15 @@ class GitDefinitionRepository(Repository):
             write_audit_entries(
                 connection, [build_audit_entry(by, "repository.deleted", name, {"workspace_id": workspace_id})]
             )
-        return {"name": name, **decode_repository(fields)}
+        return {"name": name, **_decode_definition(fields)}
 
     def record_checkout(self, fence: RunFence, checkout: Checkout) -> bool:
         attempt = select(runs.c.id).filter_by(id=fence.run_id, attempt=fence.attempt, claim_token=fence.token)
         is_active = attempt.where(runs.c.status.in_(("running", "waiting_tool"))).exists()
         statement = update(sessions).where(sessions.c.id == fence.session_id, is_active)
         with self._transaction([fence.session_id]) as transaction:
-            if not transaction.connection.execute(statement.values(checkout=asdict(checkout))).rowcount:
+            stored = CHECKOUT.over_row(transaction.connection, {"id": fence.session_id}, asdict(checkout))
+            if not transaction.connection.execute(statement.values(checkout=stored)).rowcount:
                 return False
             if checkout.pull_request_url is not None:
                 record_opening(transaction, fence, checkout.pull_request_url)
@@ -136,3 +144,9 @@ def read_last_session_diff(connection: Connection, session_id: SessionId) -> Dif
     finished = query.where(runs.c.ended_at.is_not(None)).order_by(runs.c.ended_at.desc())
     reports = connection.execute(finished.limit(100)).scalars().all()
     return next(filter(None, (report_from_dict(each).session_diff for each in reports)), None)
+
+
+def _decode_definition(stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a repository's known fields, and any unknown restriction, with which its sessions refuse to run."""
+    restrictions = pick(stored, REPOSITORY_SHAPE.list_unknown_restrictions(stored))
+    return decode_repository(REPOSITORY_SHAPE.read(stored)) | restrictions

@@ -11,6 +11,7 @@ from sqlalchemy.exc import IntegrityError
 
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import decode_or, row_decoder
+from oah.adapters.sql.db.documents import Document
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
@@ -19,6 +20,7 @@ from oah.adapters.sql.schema.fleet import OPEN_DECISION
 from oah.adapters.sql.schema.fleet import scale_decisions as table
 from oah.core.model.ids import WorkerId
 from oah.core.model.scaling.scale_down import PendingRemoval
+from oah.core.model.stored import Shape, list_fields
 from oah.errors import Conflict
 from oah.ports.store.fleet.rollouts import NewWorkerCommand
 from oah.ports.store.fleet.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome
@@ -91,10 +93,13 @@ class ScalingRepository(Repository):
         by: str,
         orders: Sequence[NewWorkerCommand] = (),
     ) -> ScaleDecision:
-        values = {"outcome": outcome.value, "detail": dict(detail), "going": _serialize_removals(going)}
-        statement = _build_versioned_update(decision).values(**values, version=decision.version + 1).returning(table)
+        values = {"outcome": outcome.value, "detail": dict(detail), "version": decision.version + 1}
+        statement = _build_versioned_update(decision).values(values).returning(table)
+        removal = Shape(list_fields(PendingRemoval))
+        removals = Document(table.c.going, Shape({*going, *decision.going}, dict.fromkeys(going, removal)))
         with self._database.write() as connection:
-            row = connection.execute(statement).first()
+            stored = removals.over_row(connection, {"id": decision.id}, _serialize_removals(going))
+            row = connection.execute(statement.values(going=stored)).first()
             if row is None:
                 raise _scaling_conflict(decision.pool)
             _insert_commands(connection, orders, by=by)

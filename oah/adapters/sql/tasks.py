@@ -10,6 +10,7 @@ from sqlalchemy import ColumnElement, Connection, Row, Select, and_, case, func,
 
 from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.db.documents import Document
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, decode_description, session_from_row, to_datetime
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.pull_requests import record_state
@@ -23,11 +24,13 @@ from oah.core.model.runs.report import report_from_dict
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.step import StepKind
 from oah.core.model.sessions.session import SessionState
+from oah.core.model.stored import Shape, list_fields
 from oah.core.model.watches.watch import read_pull_request_number
 from oah.ports.store.changes import PullRequestKey
 
 _RUN_COLUMNS = ("id", "status", "created_at", "actor", "error_code", "error_message", "report")
 _CONFLICT = {"conflict": True}
+_CHECKS = Document(pull_requests.c.checks, Shape({*list_fields(CheckCounts), *_CONFLICT}))
 _OUTPUT_END_CHARACTERS = 200
 
 
@@ -87,9 +90,10 @@ class TaskRepository(Repository):
         row = _identify(key)
         with self._database.read() as connection:
             stored = connection.execute(select(pull_requests.c.checks).filter_by(**row)).first()
-        if stored is not None and stored.checks != value:
+        if stored is not None and _CHECKS.shape.read(stored.checks) != value:
+            checks = _CHECKS.over(stored.checks, value) or null()
             with self._database.write() as connection:
-                connection.execute(update(pull_requests).filter_by(**row).values(checks=value or null()))
+                connection.execute(update(pull_requests).filter_by(**row).values(checks=checks))
 
 
 def list_describing_runs(connection: Connection, run_ids: Collection[str]) -> set[str]:
@@ -186,7 +190,8 @@ def _record_from_row(url: str, row: Any) -> PullRequestRecord:
     if row is None:
         return PullRequestRecord(url=url)
     is_watched = row.id is not None
-    has_checks = is_watched and isinstance(row.checks, dict) and row.checks != _CONFLICT
-    checks = CheckCounts(*(row.checks.get(name, 0) for name in CheckCounts.__slots__)) if has_checks else None
-    has_conflict = not is_watched and row.checks == _CONFLICT
+    stored = _CHECKS.shape.read(row.checks)
+    has_checks = is_watched and isinstance(stored, dict) and stored != _CONFLICT
+    checks = CheckCounts(*(stored.get(name, 0) for name in CheckCounts.__slots__)) if has_checks else None
+    has_conflict = not is_watched and stored == _CONFLICT
     return PullRequestRecord(url=url, state=row.state, checks=checks, is_watched=is_watched, has_conflict=has_conflict)

@@ -15,6 +15,7 @@ from sqlalchemy import bindparam, delete, exists, func, select, update
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, age_us, is_among, now, now_plus_us
 from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.db.documents import REPORT, SESSION_USAGE
 from oah.adapters.sql.db.portable import UPDATE_ATTEMPT, UPDATE_RUN, UPDATE_SESSION
 from oah.adapters.sql.db.rows import decode_description, session_from_row, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.statements import Statements
@@ -208,7 +209,7 @@ class AttemptLedger:
         if change.added:
             report = decode_description(row.report)
             usage = change.apply_to(usage_from_dict(report.get("usage"))).to_dict()
-            self._sql.execute(UPDATE_RUN, run=fence.run_id, report={**report, "usage": usage})
+            self._sql.execute(UPDATE_RUN, run=fence.run_id, report=REPORT.over(report, {**report, "usage": usage}))
             self._add_to_totals({fence: (row, change)}, model)
 
     def record_reports(self, reports: Mapping[RunFence, RunReport]) -> None:
@@ -221,7 +222,8 @@ class AttemptLedger:
             change = self._advance_attempt(fence, row, report.usage) if report.usage else UsageChange()
             earlier = report_from_dict(decode_description(row.report))
             merged = replace(earlier.followed_by(report), usage=change.apply_to(earlier.usage))
-            self._sql.execute(UPDATE_RUN, run=fence.run_id, report=sanitize_json(merged.to_dict()))
+            stored = REPORT.over(row.report, sanitize_json(merged.to_dict()))
+            self._sql.execute(UPDATE_RUN, run=fence.run_id, report=stored)
             if change.added:
                 spent[fence] = (row, change)
         if spent:
@@ -246,8 +248,10 @@ class AttemptLedger:
         actors = resolve_actors(self._sql, {fence.run_id: row.actor for fence, (row, _) in spent.items()})
         spendings, budgeted = [], set()
         for fence, (row, change) in spent.items():
-            session = session_from_row(self._transaction.sessions[fence.session_id])
-            self._sql.execute(UPDATE_SESSION, session=session.id, usage=change.apply_to(session.usage).to_dict())
+            stored = self._transaction.sessions[fence.session_id]
+            session = session_from_row(stored)
+            usage = SESSION_USAGE.over_session(stored, change.apply_to(session.usage).to_dict())
+            self._sql.execute(UPDATE_SESSION, session=session.id, usage=usage)
             spendings.append(Spending(session, actors[fence.run_id], to_datetime(row.now).date(), change))
             used_model = model or session.options.get("model") or "default"
             recorded = RecordedUsage(row.workspace, session.lane.profile, used_model, change.added)

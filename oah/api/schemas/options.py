@@ -5,15 +5,21 @@ from __future__ import annotations
 import json
 from typing import Any, cast
 
+from oah.core.model.fields import RUN_SHAPE, SESSION_SHAPE
 from oah.core.model.repositories.repository import decode_repository
 from oah.core.model.runs.run import Run, RunStatus
-from oah.core.model.stored import pick
+from oah.core.model.stored import Shape
 from oah.core.options import RepositoryOptions, RunOptions, SessionOptions
+
+_SESSION_OPTIONS = Shape(SessionOptions.__optional_keys__, SESSION_SHAPE.parts)
+_RUN_OPTIONS = Shape(RunOptions.__optional_keys__, RUN_SHAPE.parts)
 
 
 def session_option_fields(options: SessionOptions) -> SessionOptions:
     """Return the public options, with the repository decoded and the variables and headers of MCP servers masked."""
-    options = cast(SessionOptions, pick(options, SessionOptions.__optional_keys__))
+    if not options:
+        return options
+    options = cast(SessionOptions, _SESSION_OPTIONS.read(options))
     if isinstance(repository := options.get("repository"), dict):
         options = {**options, "repository": cast(RepositoryOptions, decode_repository(repository))}
     if "mcp_servers" not in options:
@@ -28,7 +34,9 @@ def session_option_fields(options: SessionOptions) -> SessionOptions:
 
 def run_option_fields(options: RunOptions) -> RunOptions:
     """Return the public options, without the content of attachments."""
-    options = cast(RunOptions, pick(options, RunOptions.__optional_keys__))
+    if not options:
+        return options
+    options = cast(RunOptions, _RUN_OPTIONS.read(options))
     if "attachments" not in options:
         return options
     return {**options, "attachments": [{"name": each["name"]} for each in options["attachments"]]}

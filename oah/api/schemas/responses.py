@@ -22,6 +22,7 @@ from oah.core.model.runs.event import Event
 from oah.core.model.runs.run import COMMAND_METADATA_KEY, Attempt, Run, RunStatus, Step
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.home import Worktree
+from oah.core.model.stored import pick
 from oah.core.policy.monitoring.wait_reasons import WaitReason
 from oah.core.policy.sessions import own_permissions
 from oah.errors import InvalidRequest
@@ -274,7 +275,7 @@ def recovery_document(run: Run) -> documents.RunRecovery | None:
     """Serialize the run's recovery history, or return None if it has none."""
     if run.recovery is None and run.recovery_state is None:
         return None
-    recorded = dict(run.recovery or {})
+    recorded = pick(run.recovery or {}, documents.RunRecovery.__annotations__)
     earlier = recorded.get("total") or {}  # Totals from before the last manual requeue.
     now = {"recovery_attempts": run.recovery_attempts, "failed_attempts": run.failed_attempts}
     return {

@@ -9,6 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from oah.core.model.stored import Shape
+from oah.core.options import PublishOptions, RepositoryOptions
+
 
 class ForChild(Enum):
     """What an agent may request for its child. `oah.core.policy.delegation.child_fields` enforces this."""
@@ -40,7 +43,7 @@ class FieldRule:
         child: What an agent may request for its child.
         update: Whether the field can change. All fields of a run are fixed.
         paths: The values in which the field names a file or a directory on the worker, as dotted names.
-        since: The release that added a session field, or nothing before 0.7.0. It decides how templates store it.
+        since: The release that added the field, or nothing before 0.7.0. It decides how templates store it.
     """
 
     child: ForChild
@@ -113,10 +116,17 @@ SETTING_OPTIONS = tuple(name for name in SETTINGS if name != "env")
 """The settings that are stored as options."""
 
 
-def list_new_session_fields() -> list[str]:
-    """Return the session fields that the previous release does not know."""
+REPOSITORY_SHAPE = Shape(RepositoryOptions.__optional_keys__ | {"guarded_url", "overrides"})
+WORKTREE_SHAPE = Shape({"repo", "ref"})
+RETRY_SHAPE = Shape({"initial_seconds", "factor", "max_seconds", "jitter", "on"})
+SESSION_SHAPE = Shape(SESSION_FIELDS, {"repository": REPOSITORY_SHAPE, "worktree": WORKTREE_SHAPE})
+RUN_SHAPE = Shape({*RUN_FIELDS, "class"}, {"publish": Shape(PublishOptions.__optional_keys__), "retry": RETRY_SHAPE})
+
+
+def list_new_fields(rules: Mapping[str, FieldRule]) -> list[str]:
+    """Return those of a session's or a run's fields that the previous release does not know."""
     previous = _parse_release(PREVIOUS_RELEASE)
-    return [name for name, rule in SESSION_FIELDS.items() if rule.since and _parse_release(rule.since) > previous]
+    return [name for name, rule in rules.items() if rule.since and _parse_release(rule.since) > previous]
 
 
 def _parse_release(version: str) -> list[int]:

@@ -7,6 +7,7 @@ from typing import Annotated, Any, ClassVar, Self, get_args
 
 from pydantic import ConfigDict, Field, ValidationError, ValidationInfo, field_validator, model_validator
 
+from oah.core.model.stored import UNKNOWN_RESTRICTIONS, describe_restrictions
 from oah.core.specs.bounded import BoundedModel
 from oah.core.specs.faults import summarize_faults
 from oah.errors import InvalidRequest
@@ -36,6 +37,10 @@ class Body(BoundedModel):
         try:
             return cls.model_validate(data)
         except ValidationError as error:
+            if isinstance(data, Mapping) and isinstance(names := data.get(UNKNOWN_RESTRICTIONS), list):
+                message = describe_restrictions(map(str, names))
+                hint = "upgrade OAH, or delete the definition that has it"
+                raise InvalidRequest(message, code="restriction_unknown", hint=hint) from None
             faults = error.errors(include_input=False, include_url=False)
             raise InvalidRequest(summarize_faults(cls, faults, *location)) from None
 

@@ -6,7 +6,16 @@ from contextlib import closing
 
 import pytest
 
-from oah.core.model.fields import PREVIOUS_RELEASE, SESSION_FIELDS, list_new_session_fields
+from oah.core.model.fields import (
+    PREVIOUS_RELEASE,
+    RUN_FIELDS,
+    SESSION_FIELDS,
+    FieldRule,
+    ForChild,
+    Update,
+    list_new_fields,
+)
+from oah.core.model.stored import is_restriction
 from tests.compatibility.deployment import RELEASES
 from tests.compatibility.versions import PREVIOUS
 from tests.support.harnesses.api import deploy
@@ -31,10 +40,24 @@ def read(sql, column, table):
     return json.loads(sql.execute(f"SELECT {column} FROM {table} WHERE {column} LIKE '%permissions%'").fetchone()[0])
 
 
-def test_new_fields_are_those_that_the_previous_release_lacks():
+@pytest.mark.parametrize(("route", "rules"), [("sessions", SESSION_FIELDS), ("sessions/{}/runs", RUN_FIELDS)])
+def test_new_fields_are_those_that_the_previous_release_lacks(route, rules):
     requests = (RELEASES / PREVIOUS / "requests.txt").read_text().splitlines()
-    new = [name for name in SESSION_FIELDS if f"POST /v1/sessions body.{name}" not in requests]
-    assert (PREVIOUS_RELEASE, list_new_session_fields()) == (PREVIOUS, new), "set `since` in oah/core/model/fields.py"
+    new = [name for name in rules if f"POST /v1/{route} body.{name.replace('run_class', 'class')}" not in requests]
+    assert (PREVIOUS_RELEASE, list_new_fields(rules)) == (PREVIOUS, new), "set `since` in oah/core/model/fields.py"
+    limiting = [name for name in new if rules[name].child is ForChild.NARROWING]
+    assert all(map(is_restriction, limiting)), "an older release must recognize a restriction by its name"
+
+
+@pytest.mark.parametrize(("name", "value", "is_hidden"), [("priority", 5, True), ("max_retries", 2, False)])
+def test_new_run_field_is_hidden_from_the_previous_release_unless_it_restricts(
+    api, sql, monkeypatch, name, value, is_hidden
+):
+    monkeypatch.setitem(RUN_FIELDS, name, FieldRule(ForChild.FREE, Update.FIXED, (), since="99.0.0"))
+    with api.http("runner") as http:
+        body = {"name": "n", "cron": "@daily", "session": PLAN, "run": {"input": "tick", name: value}}
+        assert http.post("/v1/schedules", json=body).json()["run"][name] == value
+    assert (name not in read(sql, "template", "schedules")["run"]) == is_hidden
 
 
 @pytest.mark.parametrize(("level", "shown"), [("read_only", "plan"), ("edit", "edit")])

@@ -1,5 +1,6 @@
 """Each attempt has the settings of the latest request up to its run, corrected by every later explicit update."""
 
+import json
 import random
 from collections import Counter
 
@@ -9,6 +10,7 @@ from oah.client import Client, KeyedSession
 from oah.errors import Forbidden
 from tests.support.agents.scripted_agent import ASK, failure, hold, reply
 from tests.support.harnesses.attempts import AGENT
+from tests.support.harnesses.store_driver import RawDatabase
 
 pytestmark = pytest.mark.expensive
 
@@ -129,3 +131,28 @@ def test_every_attempt_has_the_settings_of_its_run(site):
     assert (session["permissions"], session.get("model")) == tuple(
         map(conversation.latest.get, ("permissions", "model"))
     )
+
+
+@pytest.mark.parametrize(
+    ("table", "options", "name"),
+    [
+        ("sessions", {"allowed_tools": []}, "allowed_tools"),
+        ("sessions", {"permissions": "audit"}, "permissions=audit"),
+        ("runs", {"max_files": 3}, "max_files"),
+    ],
+)
+def test_unknown_restriction_fails_the_run_until_a_release_knows_it(site, table, options, name):
+    def store(document):
+        RawDatabase(site.database_url).query(f"UPDATE {table} SET options = ?", json.dumps(document))
+
+    site.open_session()
+    site.client.pause_session(site.session)
+    run = site.submit()
+    store(options)
+    site.client.resume_session(site.session)
+    result = site.result(run)
+    assert (result["code"], site.agent.turns) == ("restriction_unknown", [])
+    assert name in result["error"]["message"]
+    store({"colour": "red"})
+    site.client.requeue(run)
+    assert site.result(run)["code"] is None

@@ -11,6 +11,7 @@ from sqlalchemy import ColumnElement, Connection, case, exists, func, select, up
 
 from oah.adapters.sql.columns import MICROSECOND, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.db.documents import Document
 from oah.adapters.sql.db.rows import decode_holds
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers, pauses
@@ -20,6 +21,7 @@ from oah.core.model.dispatch.group import GroupKind
 from oah.core.model.fleet.problem import HeldRuns
 from oah.core.model.ids import SessionId
 from oah.core.model.sessions.backoff import Backoff, decode_backoff
+from oah.core.model.stored import Shape, list_fields
 
 IS_OPEN = breakers.c.next_trial_at.is_not(None)
 IS_HELD = breaker_holds.c.held_until > select(now()).scalar_subquery()
@@ -36,6 +38,7 @@ IS_PAUSED = exists().where(
     )
 )
 """Whether a pause applies to the enclosing query's session. A breaker does not hold such a session."""
+_CIRCUIT = Document(breakers.c.circuit, Shape({*list_fields(Circuit), "sole_worker"}))
 _PLAIN_FIELDS = ("code", "is_general", "follows_work", "failures", "since", "failed_at", "tried_at")
 
 
@@ -47,7 +50,9 @@ def read_breakers(connection: Connection, *conditions: ColumnElement[bool], lock
 
 def update_breaker(connection: Connection, breaker: Breaker) -> None:
     """Replace a locked breaker."""
-    connection.execute(update(breakers).filter_by(id=breaker.circuit.id).values(encode_breaker(breaker)))
+    key, values = {"id": breaker.circuit.id}, encode_breaker(breaker)
+    values["circuit"] = _CIRCUIT.over_row(connection, key, values["circuit"])
+    connection.execute(update(breakers).filter_by(**key).values(values))
 
 
 def count_held_runs(connection: Connection, breaker_id: str) -> int:

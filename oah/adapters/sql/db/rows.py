@@ -12,9 +12,10 @@ from typing import Any
 
 from oah.adapters.sql.columns import from_us
 from oah.adapters.sql.db.decoding import decode_or, row_decoder
-from oah.adapters.sql.db.session_fields import decode_options, decode_template
+from oah.adapters.sql.db.session_fields import SESSION_TEMPLATE, decode_options
 from oah.core.model.access.workspace import ApiKey, Scope, SignInKind, Workspace
 from oah.core.model.dispatch.lane import Lane
+from oah.core.model.fields import RETRY_SHAPE
 from oah.core.model.ids import ClaimToken, KeyId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.messaging.message import WakeMode
 from oah.core.model.repositories.repository import Checkout, from_stored
@@ -194,7 +195,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         start_by=to_optional_datetime(start_by),
         idle_timeout=duration_from_ms(idle_ms),
         step_timeout=duration_from_ms(step_ms),
-        retry=decode_object(retry),
+        retry=None if retry is None else RETRY_SHAPE.read(decode_object(retry)),
         recovery_strategy=strategy,
         recovery_max_attempts=max_attempts,
         stop_reason=None if stop_reason is None else StopReason(stop_reason),
@@ -277,7 +278,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         weight=weight,
         runs_per_minute=per_minute,
         runs_burst=burst,
-        defaults=decode_template(decode_object(defaults) or {}),
+        defaults=SESSION_TEMPLATE.decode(decode_object(defaults) or {}),
         allowed_hosts=_decode_hosts(allowed_hosts),
         max_active_runs=active,
         max_queued_runs=queued,

@@ -1,9 +1,8 @@
-"""Store a session's fields so that the previous release can read them, and read the forms of earlier releases.
+"""Store the fields of sessions and runs so that other releases can read them.
 
-A *template* holds the fields for the new sessions of a workspace, a schedule, a watch or a change. A release ignores an
-unknown key in a session's options, but refuses one in a template. A template therefore keeps a field that the previous
-release lacks inside `metadata`, as `oah.NAME`. The field's `since` in `SESSION_FIELDS` shows whether the previous
-release lacks it.
+A *template* holds the fields for the new sessions or runs of a workspace, a schedule, a watch or a change. Releases up
+to 0.9.0 refuse an unknown key in a template. A template therefore keeps a field that the previous release lacks inside
+`metadata`, as `oah.NAME`, unless it is a restriction. The field's `since` shows whether the previous release lacks it.
 
 Releases 0.6.0 to 0.8.0 stored the permission level `plan` as `read_only` and a marker. An older release kept the marker
 when it changed the level, so the marker counts only beside `read_only`.
@@ -12,9 +11,11 @@ when it changed the level, so the marker counts only beside `read_only`.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any
 
-from oah.core.model.fields import SESSION_FIELDS, list_new_session_fields
+from oah.core.model.fields import RUN_FIELDS, RUN_SHAPE, SESSION_FIELDS, SESSION_SHAPE, FieldRule, list_new_fields
+from oah.core.model.stored import UNKNOWN_RESTRICTIONS, Shape, is_restriction
 
 _MARK = "oah.plan"
 
@@ -26,28 +27,40 @@ def decode_options(stored: Any) -> Any:
     return _restore_level(_without_mark(stored))
 
 
-def encode_template(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a template for storage, with the fields that the previous release would refuse inside `metadata`."""
-    new = list_new_session_fields()
-    stored = {name: value for name, value in fields.items() if name not in new}
-    marks = {f"oah.{name}": fields[name] for name in new if fields.get(name) is not None}
-    return {**stored, "metadata": {**(fields.get("metadata") or {}), **marks}} if marks else stored
+@dataclass(frozen=True, slots=True)
+class Template:
+    """Converts the templates for sessions, or those for runs."""
+
+    rules: Mapping[str, FieldRule]
+    shape: Shape
+
+    def encode(self, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Return a template for storage, with the fields that the previous release would refuse inside `metadata`."""
+        new = [name for name in list_new_fields(self.rules) if not is_restriction(name)]
+        stored = {name: value for name, value in fields.items() if name not in (*new, UNKNOWN_RESTRICTIONS)}
+        marks = {f"oah.{name}": fields[name] for name in new if fields.get(name) is not None}
+        return {**stored, "metadata": {**(fields.get("metadata") or {}), **marks}} if marks else stored
+
+    def decode(self, stored: Mapping[str, Any]) -> dict[str, Any]:
+        """Return a stored template as its author wrote it, without the fields of later releases.
+
+        If one of those is a restriction, the result names it, and no specification accepts the result.
+        """
+        fields: dict[str, Any] = self.shape.read({**stored})
+        if restrictions := self.shape.list_unknown_restrictions(stored):
+            fields[UNKNOWN_RESTRICTIONS] = restrictions
+        newer = {f"oah.{name}": name for name, rule in self.rules.items() if rule.since}
+        if not isinstance(fields.get("metadata"), dict) or fields["metadata"].keys().isdisjoint((_MARK, *newer)):
+            return fields
+        marked = dict(fields.pop("metadata"))
+        fields |= {name: marked.pop(mark) for mark, name in newer.items() if mark in marked}
+        if metadata := _without_mark(marked):
+            fields["metadata"] = metadata
+        return _restore_level(fields) if _MARK in marked else fields
 
 
-def decode_template(stored: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a stored template as its author wrote it.
-
-    This restores the newer fields and the level `plan` from their keys in `metadata`, and removes those keys.
-    """
-    fields = dict(stored)
-    newer = {f"oah.{name}": name for name, rule in SESSION_FIELDS.items() if rule.since}
-    if not isinstance(fields.get("metadata"), dict) or fields["metadata"].keys().isdisjoint((_MARK, *newer)):
-        return fields
-    marked = dict(fields.pop("metadata"))
-    fields |= {name: marked.pop(mark) for mark, name in newer.items() if mark in marked}
-    if metadata := _without_mark(marked):
-        fields["metadata"] = metadata
-    return _restore_level(fields) if _MARK in marked else fields
+SESSION_TEMPLATE = Template(SESSION_FIELDS, SESSION_SHAPE)
+RUN_TEMPLATE = Template(RUN_FIELDS, RUN_SHAPE)
 
 
 def _without_mark(fields: Mapping[str, Any]) -> dict[str, Any]:

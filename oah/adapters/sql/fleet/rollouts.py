@@ -15,6 +15,7 @@ from sqlalchemy import Connection, select, update
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.db.documents import Document
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.text import require_storable, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
@@ -23,6 +24,7 @@ from oah.adapters.sql.schema.fleet import rollouts as table
 from oah.core.model.fleet.drain import parse_drain_options
 from oah.core.model.fleet.rollout import Member, Rollout, RolloutRules, RolloutState, Stage
 from oah.core.model.ids import WorkerId
+from oah.core.model.stored import Shape, list_fields
 from oah.errors import Conflict, NotFound
 from oah.ports.store.fleet.rollouts import NewWorkerCommand
 from oah.ports.store.protocol import Page
@@ -89,14 +91,16 @@ class RolloutRepository(Repository):
     def save_rollout(self, rollout: Rollout, orders: Sequence[NewWorkerCommand], *, by: str) -> bool:
         changed = {
             "state": rollout.state.value,
-            "members": _serialize_members(rollout.members),
             "error": None if rollout.error is None else rollout.error[:_MAX_ERROR_CHARS],
             "revision": rollout.revision + 1,
             "updated_at": now(),
         }
         if not rollout.state.is_active:
             changed["ended_at"] = now()
+        members = _serialize_members(rollout.members)
+        shape = Shape(members, dict.fromkeys(members, Shape({*list_fields(Member), "number"})))
         with self._database.write() as connection:
+            changed["members"] = Document(table.c.members, shape).over_row(connection, {"id": rollout.id}, members)
             updated = connection.execute(
                 update(table)
                 .where(table.c.id == rollout.id, table.c.revision == rollout.revision, table.c.ended_at.is_(None))

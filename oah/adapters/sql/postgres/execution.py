@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from oah.adapters.sql.db.documents import HOME, REPORT
 from oah.adapters.sql.db.portable import LOCK_SESSIONS, PortableStatements
 from oah.adapters.sql.db.rows import RUN_COLUMNS, join_columns
 from oah.adapters.sql.db.statements import (
@@ -108,7 +109,7 @@ WITH ended AS (UPDATE runs r SET status = c.status, ended_at = clock_timestamp()
     result_blob = CASE WHEN r.voided THEN NULL ELSE c.result_blob END,
     exit_code = c.exit_code, error_code = c.error_code, error_message = c.error_message, worker_id = NULL,
     claim_token = NULL, failed_attempts = r.failed_attempts + (c.status IN ('failed', 'timed_out'))::int,
-    report = coalesce(c.report::jsonb, r.report)
+    report = {REPORT.build_postgres("r.report", "c.report")}
   FROM unnest(%(session_id)s::text[], %(run_id)s::text[], %(attempt)s::int[],
     %(token)s::text[], %(status)s::text[], %(result)s::text[], %(result_blob)s::text[], %(exit_code)s::int[],
     %(error_code)s::text[], %(error_message)s::text[], %(recording_blob)s::text[], %(agent)s::text[],
@@ -124,7 +125,8 @@ WITH ended AS (UPDATE runs r SET status = c.status, ended_at = clock_timestamp()
 bumped AS (UPDATE sessions s SET event_seq = s.event_seq + 1,
     state = CASE WHEN s.state = 'closing' AND s.queued_count = 0 THEN 'closed' ELSE s.state END,
     closed_at = CASE WHEN s.state = 'closing' AND s.queued_count = 0 THEN ended.ended_at ELSE s.closed_at END,
-    session_ref = coalesce(ended.session_ref, s.session_ref), home = coalesce(ended.home::jsonb, s.home)
+    session_ref = coalesce(ended.session_ref, s.session_ref),
+    home = {HOME.build_postgres("s.home", "ended.home")}
   FROM ended WHERE s.id = ANY(ARRAY[ended.session_id])
   RETURNING s.id, s.event_seq, s.held, s.holds, s.queued_count, ended.n, ended.run_id, ended.attempt,
     ended.status, ended.data, ended.ended_at, ended.voided),

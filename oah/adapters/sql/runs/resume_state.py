@@ -12,13 +12,14 @@ from dataclasses import asdict, replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection, bindparam, select, update
+from sqlalchemy import Connection, bindparam, select
 
 from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.db.documents import HOME, REPORT
 from oah.adapters.sql.db.portable import UPDATE_ATTEMPT, UPDATE_RUN, UPDATE_SESSION
 from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.text import sanitize_optional_text, sanitize_text
-from oah.adapters.sql.db.transaction import NewEvent, Repository
+from oah.adapters.sql.db.transaction import HotTransaction, NewEvent, Repository
 from oah.adapters.sql.runs.fences import is_active
 from oah.adapters.sql.runs.uploads import delete_written_uploads
 from oah.adapters.sql.schema.runs import run_steps, runs, session_owners, sessions
@@ -48,10 +49,7 @@ class ConversationRepository(Repository):
                 home = None if row is None else session_from_row(row).home
                 if home is None or home.place != place or not home.bound:
                     continue
-                unbound_home = replace(home, bound=False).to_dict()
-                transaction.connection.execute(
-                    update(sessions).where(sessions.c.id == session_id).values(home=unbound_home)
-                )
+                _write_home(transaction, session_id, replace(home, bound=False))
                 count += 1
         return count
 
@@ -64,7 +62,7 @@ class ConversationRepository(Repository):
             changes: dict[str, Any] = {} if ref is None and agent.agent != "fresh" else {"session_ref": ref}
             home = None if agent.home is None else agent.home.to_dict()
             if home is not None:
-                changes["home"] = home
+                changes["home"] = HOME.over_session(transaction.sessions[fence.session_id], home)
             if changes:
                 transaction.hot.execute(UPDATE_SESSION, session=fence.session_id, **changes)
             transaction.hot.execute(
@@ -95,12 +93,12 @@ class ConversationRepository(Repository):
         with self._hot_transaction([session_id]) as transaction:
             if not is_active(transaction, fence):
                 return False
-            transaction.hot.execute(UPDATE_SESSION, session=session_id, home=home.to_dict())
+            _write_home(transaction, session_id, home)
             if warnings:
                 [row] = transaction.hot.execute(_READ_REPORT, run=fence.run_id)()
                 report = report_from_dict(decode_description(row.report))
                 report = replace(report, file_warnings=tuple(dict.fromkeys((*report.file_warnings, *warnings))))
-                transaction.hot.execute(UPDATE_RUN, run=fence.run_id, report=report.to_dict())
+                transaction.hot.execute(UPDATE_RUN, run=fence.run_id, report=REPORT.over(row.report, report.to_dict()))
                 data = {"warnings": [asdict(each) for each in warnings]}
                 transaction.append_event(
                     session_id, EventType.RUN_FILES, run_id=fence.run_id, attempt=fence.attempt, data=data
@@ -118,7 +116,7 @@ class ConversationRepository(Repository):
             if not is_active(transaction, fence):
                 return False
             if home is not None:
-                transaction.hot.execute(UPDATE_SESSION, session=fence.session_id, home=home.to_dict())
+                _write_home(transaction, fence.session_id, home)
             if uploads_saved:
                 delete_written_uploads(transaction.hot, fence.session_id)
             if usage:
@@ -140,9 +138,7 @@ class ConversationRepository(Repository):
             row = transaction.sessions.get(session_id)
             if row is None or session_from_row(row).home != expected or transaction.connection.execute(owner).first():
                 return False
-            transaction.connection.execute(
-                update(sessions).where(sessions.c.id == session_id).values(home=home.to_dict())
-            )
+            _write_home(transaction, session_id, home)
         return True
 
     def record_continuation(self, fence: RunFence, continuation: Continuation) -> bool:
@@ -161,10 +157,7 @@ class ConversationRepository(Repository):
         with self._transaction(session_ids) as transaction:
             for session in map(session_from_row, transaction.sessions.values()):
                 if session.home is not None and session.home.is_saved and session.home.pinned_location is None:
-                    home = replace(session.home, preferred=False).to_dict()
-                    transaction.connection.execute(
-                        update(sessions).where(sessions.c.id == session.id).values(home=home)
-                    )
+                    _write_home(transaction, session.id, replace(session.home, preferred=False))
                     portable.add(session.id)
         return portable
 
@@ -189,3 +182,8 @@ def read_continuations(connection: Connection, run_id: RunId) -> dict[int, Conti
                 unknown_steps=tuple(data["unknown_steps"]),
             )
     return found
+
+
+def _write_home(transaction: HotTransaction, session_id: SessionId, home: SessionHome) -> None:
+    stored = HOME.over_session(transaction.sessions[session_id], home.to_dict())
+    transaction.hot.execute(UPDATE_SESSION, session=session_id, home=stored)

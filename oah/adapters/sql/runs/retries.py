@@ -17,6 +17,7 @@ from sqlalchemy import bindparam, select
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, from_us, now
 from oah.adapters.sql.db.constant import Statement
+from oah.adapters.sql.db.documents import HOME
 from oah.adapters.sql.db.portable import UPDATE_ATTEMPT, UPDATE_SESSION
 from oah.adapters.sql.db.rows import session_from_row
 from oah.adapters.sql.db.statements import SettleRow
@@ -149,7 +150,8 @@ def _end_attempt(transaction: HotTransaction, row: SettleRow, ended_at: datetime
     attempt_fields = {"agent_reason": row.agent_reason, "home": row.home_mode}
     ended.update({name: value for name, value in attempt_fields.items() if value is not None})
     execute(UPDATE_ATTEMPT, run=row.run_id, number=row.attempt, **ended)
-    session_fields = {"session_ref": row.session_ref, "home": None if row.home is None else json.loads(row.home)}
+    home = row.home and HOME.over_session(transaction.sessions[row.session_id], json.loads(row.home))
+    session_fields = {"session_ref": row.session_ref, "home": home}
     changed = {name: value for name, value in session_fields.items() if value is not None}
     if changed:
         execute(UPDATE_SESSION, session=row.session_id, **changed)

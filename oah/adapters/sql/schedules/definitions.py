@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
@@ -12,20 +12,26 @@ from sqlalchemy.exc import IntegrityError
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import row_decoder
+from oah.adapters.sql.db.documents import Document
 from oah.adapters.sql.db.pagination import fetch_page
 from oah.adapters.sql.db.rows import decode_object, to_datetime, to_optional_datetime
-from oah.adapters.sql.db.session_fields import decode_template, encode_template
+from oah.adapters.sql.db.session_fields import RUN_TEMPLATE, SESSION_TEMPLATE
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.fleet import schedule_firings, schedules
 from oah.adapters.sql.schema.runs import workspaces
+from oah.core.model.fields import RUN_SHAPE, SESSION_FIELDS, SESSION_SHAPE
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.schedule import Overlap, Schedule
+from oah.core.model.stored import Shape
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.runs.schedules import NewSchedule
 from oah.ports.store.types import Page
 
 UPDATABLE_FIELDS = frozenset({"name", "cron", "timezone", "overlap", "session_id", "template", "paused", "next_at"})
+_SESSION_SHAPE = Shape({*SESSION_FIELDS, "change"}, SESSION_SHAPE.parts)
+_TEMPLATE = Document(schedules.c.template, Shape({"session", "run"}, {"session": _SESSION_SHAPE, "run": RUN_SHAPE}))
+_PARTS = {"session": SESSION_TEMPLATE, "run": RUN_TEMPLATE}
 
 
 class ScheduleRepository(Repository):
@@ -105,8 +111,6 @@ class ScheduleRepository(Repository):
             raise InvalidRequest(f"cannot update schedule fields: {', '.join(sorted(unknown))}")
         values = dict(changes)
         require_storable(by=by, **{name: values.get(name) for name in ("name", "cron", "timezone")})
-        if "template" in values:
-            values["template"] = _encode(values["template"])
         if "overlap" in values:
             values["overlap"] = Overlap(values["overlap"]).value
         with self._database.write() as connection:
@@ -115,6 +119,8 @@ class ScheduleRepository(Repository):
                 raise Conflict(f"schedule '{before.name}' was modified concurrently", code="schedule_changed")
             if values.get("name", before.name) != before.name:
                 _require_unused_name(connection, before.workspace_id, values["name"])
+            if "template" in values:
+                values["template"] = _TEMPLATE.over_row(connection, {"id": before.id}, _encode(values["template"]))
             statement = update(schedules).where(schedules.c.id == before.id).values(**values, updated_at=now())
             try:
                 connection.execute(statement)
@@ -196,19 +202,14 @@ def _encode(template: Mapping[str, Any]) -> dict[str, Any]:
 
     A change's name goes among the session's fields, where an earlier release refuses it instead of ignoring it.
     """
-    stored = _convert_session(template, encode_template)
+    stored = {**template} | {name: part.encode(template[name]) for name, part in _PARTS.items() if template.get(name)}
     if "change" in stored:
         stored["session"] = {**stored["session"], "change": stored.pop("change")}
     return stored
 
 
 def _decode(stored: Mapping[str, Any]) -> dict[str, Any]:
-    template = _convert_session(stored, decode_template)
-    if isinstance(template.get("session"), dict) and "change" in template["session"]:
-        template["change"] = template["session"].pop("change")
+    template = {name: part.decode(stored[name]) for name, part in _PARTS.items() if stored.get(name) is not None}
+    if "change" in (stored.get("session") or ()):
+        template["change"] = stored["session"]["change"]
     return template
-
-
-def _convert_session(template: Mapping[str, Any], convert: Callable[[Any], dict[str, Any]]) -> dict[str, Any]:
-    session = template.get("session")
-    return {**template, "session": convert(session)} if isinstance(session, dict) else dict(template)

@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 from random import uniform
 
+from oah.adapters.sql.db.documents import HOME, REPORT
 from oah.errors import Broken, InvalidRequest, Unavailable
 
 MIN_SQLITE_VERSION = (3, 35, 0)
@@ -80,6 +81,8 @@ def open_connection(path: Path, *, read_only: bool = False) -> sqlite3.Connectio
     connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False, cached_statements=256)
     try:
         connection.create_function("now_us", 0, now_us)
+        connection.create_function("merge_home", 2, HOME.merge_texts)
+        connection.create_function("merge_report", 2, REPORT.merge_texts)
         _execute_with_busy_retry(connection, "PRAGMA journal_mode=WAL", time.monotonic() + BUSY_SECONDS)
         connection.execute("PRAGMA synchronous=FULL")
         connection.execute("PRAGMA foreign_keys=ON")

@@ -63,7 +63,7 @@ FENCED = """
 SELECT cancel_requested_at IS NOT NULL, cancel_requested_by, stop_reason, voided FROM runs
 WHERE id = ? AND session_id = ? AND attempt = ? AND claim_token = ? AND status IN ('running', 'waiting_tool')
 """
-SAVE_REPORT = "UPDATE runs SET report = ? WHERE id = ?"
+SAVE_REPORT = "UPDATE runs SET report = merge_report(report, ?) WHERE id = ?"
 SETTLE = """
 UPDATE runs SET status = ?, ended_at = ?, result = ?, result_blob = ?, exit_code = ?, error_code = ?, error_message = ?,
   worker_id = NULL, claim_token = NULL, failed_attempts = failed_attempts + ? WHERE id = ?
@@ -76,7 +76,9 @@ WHERE run_id = ? AND attempt = ?
 CLOSE = """
 UPDATE sessions SET state = 'closed', closed_at = ? WHERE id = ? AND state = 'closing' AND queued_count = 0
 """
-SAVE_RESUME_STATE = "UPDATE sessions SET session_ref = coalesce(?, session_ref), home = coalesce(?, home) WHERE id = ?"
+SAVE_RESUME_STATE = """
+UPDATE sessions SET session_ref = coalesce(?, session_ref), home = merge_home(home, ?) WHERE id = ?
+"""
 DELETE_OWNER = "DELETE FROM session_owners WHERE session_id = ? AND claim_token = ?"
 PARK = "UPDATE session_owners SET parked = 1 WHERE session_id = ? AND claim_token = ?"
 QUEUE_STATE = "SELECT held, holds, event_seq FROM sessions WHERE id = ?"

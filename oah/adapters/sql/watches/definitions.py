@@ -10,18 +10,23 @@ from sqlalchemy import RowMapping, bindparam, delete, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
-from oah.adapters.sql.db.session_fields import decode_template, encode_template
+from oah.adapters.sql.db.documents import Document
+from oah.adapters.sql.db.session_fields import RUN_TEMPLATE, SESSION_TEMPLATE
 from oah.adapters.sql.db.text import encode_json, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.results import repositories
 from oah.adapters.sql.schema.watches import watch_named_items, watches
+from oah.core.model.fields import RUN_SHAPE, SESSION_SHAPE
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.repositories.repository import decode_repository
+from oah.core.model.stored import Shape
 from oah.core.model.watches.forge import ItemKind, ItemRef
 from oah.core.model.watches.watch import ReviewTrigger, Watch
 from oah.errors import Conflict, NotFound
 
 _REPOSITORY = select(repositories.c.fields).filter_by(workspace_id=bindparam("workspace_id"), name=bindparam("name"))
+_OPTION_KEYS = {"session", "users", "webhook_secret", "run", "approvals", "mentions_since", "reviews"}
+_OPTIONS = Document(watches.c.options, Shape(_OPTION_KEYS, {"session": SESSION_SHAPE, "run": RUN_SHAPE}))
 
 
 class WatchRepository(Repository):
@@ -33,10 +38,10 @@ class WatchRepository(Repository):
     def put_watch(self, watch: Watch, *, by: str) -> Watch:
         key = {"workspace_id": watch.workspace_id, "name": watch.name}
         options = {
-            "session": encode_template(watch.session),
+            "session": SESSION_TEMPLATE.encode(watch.session),
             "users": list(watch.users),
             "webhook_secret": watch.webhook_secret,
-            "run": dict(watch.run),
+            "run": RUN_TEMPLATE.encode(watch.run),
             "approvals": watch.approvals,
             "mentions_since": watch.mentions_since and watch.mentions_since.isoformat(),
             "reviews": watch.reviews and {"event": watch.reviews.event, "since": watch.reviews.since.isoformat()},
@@ -51,6 +56,7 @@ class WatchRepository(Repository):
             transaction.insert_or_ignore(
                 watches, id=watch.id, **key, project=watch.project, options=options, **times, woken=False
             )
+            options = _OPTIONS.over_row(connection, key, options)
             change = update(watches).filter_by(**key).values(options=options, woken=True, error=None)
             if (row := connection.execute(change.returning(watches)).mappings().first()) is None:
                 raise Conflict(
@@ -137,8 +143,8 @@ def _watch_from_row(row: RowMapping) -> Watch:
         workspace_id=row["workspace_id"],
         name=row["name"],
         project=row["project"],
-        session=decode_template(options["session"]),
-        run=dict(options.get("run", {})),
+        session=SESSION_TEMPLATE.decode(options["session"]),
+        run=RUN_TEMPLATE.decode(options.get("run", {})),
         approvals=options.get("approvals") is True,
         users=tuple(options["users"]),
         webhook_secret=options["webhook_secret"],

@@ -15,6 +15,7 @@ from typing import Any
 from sqlalchemy import Row, RowMapping, bindparam, or_, select, text, update
 
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
+from oah.adapters.sql.db.documents import Document
 from oah.adapters.sql.db.text import sanitize_json
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
 from oah.adapters.sql.pull_requests import record_state
@@ -28,6 +29,7 @@ from oah.core.model.providers.usage import Usage
 from oah.core.model.repositories.repository import Checkout, GitRepository, decode_repository, from_stored
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.session_file import Upload
+from oah.core.model.stored import Shape, build, list_fields
 from oah.core.model.watches.forge import Attachment, ItemKind, ItemRef
 from oah.core.model.watches.review import Finding, ReviewDraft, ReviewTally
 from oah.core.model.watches.watch import (
@@ -50,6 +52,10 @@ from oah.errors import RequestError
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
 _COLUMN_FIELDS = ("ref", "version", "active")
+_PARTS = {"seen": Seen, "review": Review, "automatic": AutomaticReview, "past_reviews": PastReviews}
+_STATE = Document(
+    watch_threads.c.state, Shape(list_fields(Thread), {name: Shape(list_fields(kind)) for name, kind in _PARTS.items()})
+)
 _HAS_ACTIVE_RUN = select(runs.c.id).where(runs.c.session_id == sessions.c.id, text(ACTIVE)).exists()
 _MARKS = (
     select(
@@ -147,7 +153,8 @@ def _save(transaction: Transaction, watch: Watch, thread: Thread) -> Thread | No
         return None
     if thread.version == 0:
         transaction.insert_or_ignore(watch_threads, **key, version=0, active=False, state={})
-    values = {"version": thread.version + 1, "active": thread.active, "state": _encode_state(thread)}
+    state = _STATE.over_row(connection, key, _encode_state(thread))
+    values = {"version": thread.version + 1, "active": thread.active, "state": state}
     change = update(watch_threads).filter_by(**key, version=thread.version).values(values)
     return replace(thread, version=thread.version + 1) if connection.execute(change).rowcount else None
 
@@ -167,19 +174,19 @@ def _decode_note(note: Mapping[str, Any]) -> Note:
 
 
 def _decode_review(stored: Mapping[str, Any]) -> ReviewDraft:
-    findings = tuple(Finding(**each) for each in stored["findings"])
-    return ReviewDraft(**{**stored, "findings": findings, "fixed": tuple(stored.get("fixed", ()))})
+    findings = tuple(build(Finding, each) for each in stored["findings"])
+    return build(ReviewDraft, stored, findings=findings, fixed=tuple(stored.get("fixed", ())))
 
 
 def _decode_past_reviews(stored: Mapping[str, Any]) -> PastReviews:
-    return PastReviews(**{**stored, "usage": Usage(**stored["usage"]), "fixed": tuple(stored.get("fixed", ()))})
+    return build(PastReviews, stored, usage=build(Usage, stored["usage"]), fixed=tuple(stored.get("fixed", ())))
 
 
 def _decode_description(stored: Mapping[str, Any]) -> Description:
     return Description(
         title=stored["title"],
         body=stored["body"],
-        attachments=tuple(Attachment(**each) for each in stored["attachments"]),
+        attachments=tuple(build(Attachment, each) for each in stored["attachments"]),
         asked_at=datetime.fromisoformat(stored["asked_at"]),
     )
 
@@ -190,12 +197,12 @@ _DECODERS: Mapping[str, Callable[[Any], object]] = {
     "conflict": lambda stored: (stored[0], datetime.fromisoformat(stored[1])),
     "approved": _decode_description,
     "unfinished": lambda stored: Unfinished(tuple(stored["causes"]), stored["state"]),
-    "orders": lambda stored: tuple(Order(**each) for each in stored),
-    "review": lambda stored: Review(**stored),
-    "automatic": lambda stored: AutomaticReview(**{**stored, "seen_at": datetime.fromisoformat(stored["seen_at"])}),
+    "orders": lambda stored: tuple(build(Order, each) for each in stored),
+    "review": lambda stored: build(Review, stored),
+    "automatic": lambda stored: build(AutomaticReview, stored, seen_at=datetime.fromisoformat(stored["seen_at"])),
     "past_reviews": _decode_past_reviews,
     "resolving": tuple,
-    "seen": lambda stored: Seen(**stored),
+    "seen": lambda stored: build(Seen, stored),
 }
 """Decoders for a thread's stored fields that can be null or missing.
 
@@ -205,7 +212,7 @@ Release 0.4.0 drops the fields that it does not know.
 
 @row_decoder
 def _thread_from_row(row: Row[Any]) -> Thread:
-    state = {name: value for name, value in row.state.items() if name in Thread.__slots__}
+    state = _STATE.shape.read({**row.state})
     state |= {name: decode(state[name]) for name, decode in _DECODERS.items() if state.get(name) is not None}
     state["handled"] = tuple(state["handled"])
     state["outbox"] = tuple(map(_decode_note, state["outbox"]))
