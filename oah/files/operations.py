@@ -78,6 +78,25 @@ def measure(root: str, name: str) -> int:
         return os.lstat(last, dir_fd=parent).st_size
 
 
+def read_status(root: str, name: str) -> os.stat_result:
+    """Return the status of an entry of any type. The result cannot be sent from a sandbox."""
+    with open_parent(root, name) as (parent, last):
+        return os.lstat(last, dir_fd=parent)
+
+
+def read_installed_file(root: str, name: str, limit: int) -> bytes:
+    """Read a regular file of up to `limit` bytes. It may have other hard links, as a package manager's files do."""
+    with open_parent(root, name) as (parent, last):
+        descriptor = os.open(last, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent)
+    try:
+        status = os.fstat(descriptor)
+        if not stat.S_ISREG(status.st_mode) or status.st_size > limit:
+            raise OSError(errno.EINVAL, "not a small regular file", os.path.join(root, name))
+        return os.read(descriptor, limit)
+    finally:
+        os.close(descriptor)
+
+
 def is_directory(root: str, name: str) -> bool:
     """Return whether a name is a directory that no link leads to. An empty name is the root."""
     with suppress(OSError), open_parent(root, os.path.join(name, "entry")):

@@ -51,3 +51,35 @@ def test_package_has_no_other_file_access(package):
         for path in files(".py", under=root / package)
     }
     assert {path: calls for path, calls in found.items() if calls} == {}
+
+
+HOME_EXCEPTIONS = {
+    "These manage the worker's own directories, and the records beside a session's, which no agent can write.": """
+        checkpoints.py cleanup.py directory.py session_trees.py setup_entries.py spare_directories.py spare_storage.py
+        snapshots/index.py snapshots/shared_bases.py
+    """,
+    "These walk, delete or assign whole trees without following links. The primitives handle one entry at a time.": """
+        layout.py snapshots/scan.py snapshots/writer.py workdir/agent_user.py
+    """,
+    "These build or repair a tree while no process of its session runs, and must restore links and modes.": """
+        archive.py pending_setup.py repairs.py setup_cache.py shared_checkouts.py snapshots/overlay.py
+        snapshots/reader.py snapshots/removal.py snapshots/stored_index.py snapshots/substitutes.py
+    """,
+    "This reads an archive from the blob store, not a directory.": "workdir/archived.py",
+    "This reads a descriptor that a sandbox has opened. Without a sandbox, only its own check hides OAH's data.": """
+        workdir/local.py
+    """,
+    "This runs `stat` on a directory that a `Tree` has checked, because Python cannot read its time of creation.": """
+        uv_builds.py
+    """,
+}
+
+
+def test_homes_have_no_other_file_access():
+    root = PACKAGE / "adapters/homes"
+    direct = [
+        str(path.relative_to(root))
+        for path in files(".py", under=root)
+        if set(list_file_access(tree(path))) - {"Tree", "Place", *PATH_IMPORTS}
+    ]
+    assert sorted(direct) == sorted(" ".join(HOME_EXCEPTIONS.values()).split())

@@ -31,6 +31,7 @@ from oah.core.policy.storage.shared_bases import LOSS_NOTE, is_from_checkout, is
 from oah.core.policy.storage.snapshots import rebuildable_directory
 from oah.errors import AgentError
 from oah.files.atomic import write_atomic
+from oah.files.operations import is_directory
 from oah.ports.homes import CheckoutSource
 
 _MAX_NAMED_PATHS = 3
@@ -152,7 +153,7 @@ class Rebuild:
         except AgentError as error:
             self._clone_failure = self._clone_failure or error.message
             self._lose("the history", ())
-            if (top / ".git").is_dir() and not (top / ".git").is_symlink():
+            if is_directory(str(top), ".git"):
                 write_atomic(top / LOSS_NOTE, json.dumps(self.omitted), mode=0o644, durable=False)
 
     def _read_parts(self, tree: Tree, directory: Path) -> dict[str, list[Node]]:

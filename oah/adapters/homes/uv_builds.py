@@ -12,55 +12,65 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
+import stat
 import subprocess
 from collections.abc import Collection, Iterator, Mapping
-from pathlib import Path
+from pathlib import PurePath
 from urllib.parse import unquote
 
 from oah.adapters.homes.layout import resolve_path
 from oah.adapters.homes.snapshots.format import WORK
 from oah.core.policy.storage.uv_builds import BUILD_FILES, UvBuild
+from oah.files import operations
+from oah.files.confined import ConfinedFile, Tree
 
+_WORKER = (None, None)
 _RECORD = ".dist-info/uv_cache.json"
 _MAX_FILE_BYTES = 1_000_000
 _UNRECOGNISED = (OSError, ValueError, KeyError, TypeError, AttributeError, RuntimeError, subprocess.SubprocessError)
 
 
-def list_builds(roots: Mapping[str, Path], written: Mapping[str, Collection[str]]) -> Iterator[UvBuild]:
+def list_builds(roots: Mapping[str, PurePath], written: Mapping[str, Collection[str]]) -> Iterator[UvBuild]:
     """Yield the checkout's projects that a setup has installed with uv, unless they define their own cache keys."""
-    for tree, paths in written.items():
+    for name, paths in written.items():
         for record in sorted(path for path in paths if path.endswith(_RECORD)):
             with contextlib.suppress(*_UNRECOGNISED):
-                metadata = (roots[tree] / record).parent
-                source = json.loads(_read(metadata / "direct_url.json"))
+                tree, metadata = Tree(roots[name], _WORKER), PurePath(record).parent
+                source = json.loads(_read(tree.file(f"{metadata}/direct_url.json")))
                 project = resolve_path(unquote(source["url"].removeprefix("file://")))
                 directory = "/".join(project.relative_to(roots[WORK]).parts)
-                is_linked = source["dir_info"] == {"editable": True} and "-none-any" in _read(metadata / "WHEEL")
-                if not any("cache-keys" in _read(each) for each in project.glob("pyproject.toml")):
-                    yield UvBuild(tree=tree, record=record, directory=directory, follows_sources=is_linked)
+                is_editable = source["dir_info"] == {"editable": True}
+                is_linked = is_editable and "-none-any" in _read(tree.file(f"{metadata}/WHEEL"))
+                manifest = Tree(roots[WORK], _WORKER).file(f"./{directory}/pyproject.toml")
+                if not (manifest.exists() and "cache-keys" in _read(manifest)):
+                    yield UvBuild(tree=name, record=record, directory=directory, follows_sources=is_linked)
 
 
-def adopt_build(build: UvBuild, roots: Mapping[str, Path]) -> None:
+def adopt_build(build: UvBuild, roots: Mapping[str, PurePath]) -> None:
     """Give uv's record the timestamps of this checkout. The caller must know that the build suits its files."""
-    path = roots[build.tree] / build.record
-    project = roots[WORK] / build.directory
+    file, work = Tree(roots[build.tree], _WORKER).file(build.record), Tree(roots[WORK], _WORKER)
     with contextlib.suppress(*_UNRECOGNISED):
-        record = json.loads(_read(path))
-        files = [_require_direct(project / name) for name in BUILD_FILES if (project / name).is_file()]
+        record = json.loads(_read(file))
+        sources = (work.file(f"./{build.directory}/{name}") for name in BUILD_FILES)
+        statuses = [_read_status(each) for each in sources if each.exists()]
         if record["timestamp"].keys() != _format_time(0).keys():
             return
-        record["timestamp"] = _format_time(max(each.stat().st_ctime_ns for each in files))
+        record["timestamp"] = _format_time(max(each.st_ctime_ns for each in statuses))
         if source := record.get("directories", {}).get("src"):
-            record["directories"]["src"] = _identify_directory(project / "src", by_inode=isinstance(source, int))
-        path.write_text(json.dumps(record), encoding="utf-8")
+            directory = work.file(f"./{build.directory}/src")
+            record["directories"]["src"] = _identify_directory(directory, by_inode=isinstance(source, int))
+        with file.open(writable=True) as opened:
+            opened.write(json.dumps(record).encode())
+            opened.truncate()
 
 
-def _identify_directory(path: Path, *, by_inode: bool) -> object:
+def _identify_directory(directory: ConfinedFile, *, by_inode: bool) -> object:
     """Return the value by which uv recognizes a directory: its time of creation, or else its inode.
 
     Python cannot read the time of creation, so this runs `stat`.
     """
-    status = _require_direct(path).stat()
+    status, path = _read_status(directory), directory.path
     if by_inode:
         return status.st_ino
     seconds = subprocess.check_output(["stat", "-c", "%.9W", path], env={"LC_ALL": "C"}, text=True, timeout=30)
@@ -73,14 +83,13 @@ def _format_time(time_ns: int) -> dict[str, int]:
     return {"secs_since_epoch": seconds, "nanos_since_epoch": nanoseconds}
 
 
-def _read(path: Path) -> str:
-    if not _require_direct(path).is_file() or path.stat().st_size > _MAX_FILE_BYTES:
-        raise ValueError(f"{path} is not a small regular file")
-    return path.read_text(encoding="utf-8")
+def _read(file: ConfinedFile) -> str:
+    return file.directory.call(operations.read_installed_file, file.name, _MAX_FILE_BYTES).decode()
 
 
-def _require_direct(path: Path) -> Path:
-    """Return `path`, or raise ValueError if it leads through a link. A link in a repository can point anywhere."""
-    if resolve_path(path) != path:
-        raise ValueError(f"{path} is reached through a link")
-    return path
+def _read_status(file: ConfinedFile) -> os.stat_result:
+    """Return an entry's status. Raises ValueError for a link, because uv would record the status of its target."""
+    status = file.directory.call(operations.read_status, file.name)
+    if stat.S_ISLNK(status.st_mode):
+        raise ValueError(f"{file.path} is a link")
+    return status

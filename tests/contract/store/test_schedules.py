@@ -362,8 +362,8 @@ def test_fire_time_is_never_fired_twice(store_driver: StoreDriver, scheduler: Ca
 
 @pytest.mark.parametrize(
     "broken",
-    [{"cron": "61 * * * *"}, {"timezone": "Mars/Olympus"}, {"template": {"run": {"input": "x", "later": "release"}}},
-     {"template": {"run": {"input": "x"}, "session": {"agent": "shell", "later": "release"}}}, {"template": {}},
+    [{"cron": "61 * * * *"}, {"timezone": "Mars/Olympus"}, {"template": {"run": {"input": "x", "max_later": 1}}},
+     {"template": {"run": {"input": "x"}, "session": {"agent": "shell", "max_later": 1}}}, {"template": {}},
      {"template": {"run": {"input": 5}, "session": {"agent": "shell"}}},
      {"template": {"run": {"input": "x"}, "session": {"agent": "shell", "env": {"A": 5}}}}],
 )  # fmt: skip
