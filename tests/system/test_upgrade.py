@@ -147,50 +147,6 @@ def test_rolling_upgrade_and_rollback_lose_no_run_or_file(release, disks, postgr
         both_workers_complete_runs()
 
 
-@pytest.mark.parametrize("release", ["0.1.0", "0.2.0"], indirect=True)
-def test_released_worker_never_starts_a_session_without_its_snapshot(release, postgres_server, redis7_server, tmp_path):
-    """These releases cannot read snapshots."""
-    redis7_server.reset()
-    releases = Releases(release)
-    storage = {"OAH_HOMES_MODE": "archived", "OAH_BLOBS_DIR": str(tmp_path / "b"), "OAH_HOME_WAIT_SECONDS": "4"}
-    with Fleet(
-        tmp_path / "d",
-        database_url=postgres_server.url(postgres_server.create(template="template0"))
-        if release.name == "0.1.0"
-        else None,
-        redis_url=redis7_server.url,
-        lease_seconds=30,
-        env={**storage, "OAH_WORKER__HEARTBEAT_SECONDS": "1"},
-        own={"worker-2": {"OAH_DATA_DIR": str(tmp_path / "d2")}},
-        starter=releases,
-        ready_within=180,
-    ) as fleet:
-
-        def turn():
-            run = fleet.client.wait(fleet.client.submit(session, "printf x >> ~/turns; cat ~/turns")["id"], timeout=90)
-            return run["error"]["code"] if run["error"] else fleet.client.output(run["id"]).strip()
-
-        def start(name, *, old):
-            releases.old = old
-            fleet.restart(name)
-
-        fleet.kill("worker-1", signal.SIGTERM, reap=90)
-        run_cli(tmp_path, "db", "upgrade", **fleet.plan.env)
-        session = fleet.client.create_session("exec", cwd="/")["id"]
-        assert turn() == "x"
-        fleet.kill("worker-2", signal.SIGTERM, reap=90)
-        start("worker-1", old=False)
-        assert turn() == "xx", "the release's archive was not restored"
-        start("worker-2", old=True)
-        fleet.wait_workers(within=90)
-        assert [turn() for _ in range(4)][-1] == "x" * 6
-        fleet.kill("worker-1", signal.SIGTERM, reap=90)
-        assert turn() == "home_unavailable"
-        fleet.kill("worker-2", signal.SIGTERM, reap=90)
-        start("worker-2", old=False)
-        assert turn() == "x" * 7
-
-
 @pytest.mark.parametrize("release", ["0.4.0"], indirect=True)
 def test_release_restores_repositories_until_they_are_shared_and_then_harms_none(release, redis7_server, short_tmp):
     redis7_server.reset()

@@ -199,15 +199,8 @@ class SessionHome:
         return self.place or None if portable and self.bound and self.preferred else None
 
     def to_dict(self) -> dict[str, Any]:
-        """Serialize for storage.
-
-        Releases up to 0.2.0 cannot read snapshots. Without an `archive`, they hand the session to its host. Once it is
-        unbound, they take the snapshot for a damaged archive, and fail the run instead of starting without the files.
-        """
+        """Serialize for storage."""
         document = {**asdict(self), "mode": str(self.mode), "work": list(self.work)}
-        if self.snapshot and is_snapshot_key(self.snapshot) and (self.mode is HomeMode.ARCHIVED or not self.place):
-            document["work"] = [self.snapshot]
-            document["archive"] = None if self.bound else self.snapshot
         required = ("mode", "host", "place", "cwd", "archive", "generation", "bound", "preferred")
         return {name: value for name, value in document.items() if value or name in required}
 
@@ -219,7 +212,7 @@ def session_home_from_dict(document: Mapping[str, Any] | None) -> SessionHome | 
     known = {name: document[name] for name in SessionHome.__slots__ if name in document}
     try:
         work = known["work"] = tuple(known.get("work", ()))
-        if work and is_snapshot_key(work[0]):
+        if work and is_snapshot_key(work[0]):  # Releases 0.3.0 to 0.9.0 repeated the snapshot there for older ones.
             if "snapshot" not in known:  # release 0.2.0 has rewritten the document
                 known |= {"snapshot": work[0], "unsaved": known["generation"] != blob_generation(work[0])}
             known |= {"archive": None, "work": ()}
