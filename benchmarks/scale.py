@@ -198,9 +198,9 @@ def measure_history(sessions: int) -> str:
     header = [f"Pages read, {WORKSPACES} workspaces", f"{SMALL_HISTORY:,} sessions", f"{sessions:,}", "Ratio"]
     rows = [[name, small[name], large[name], large[name] / small[name]] for name in small]
     return (
-        f"{table(header, rows)}\n\nBehind {idle:,} idle sessions, the leader deletes the "
-        f"{STREAMING_RUNS * EVENTS_PER_RUN_MINUTE:,} events that {STREAMING_RUNS:,} streaming runs write in a minute "
-        f"in {seconds:.1f} s, including its pauses. That is {60 / seconds:.1f} times their rate."
+        f"{table(header, rows)}\n\nIn one minute, {STREAMING_RUNS:,} streaming runs write "
+        f"{STREAMING_RUNS * EVENTS_PER_RUN_MINUTE:,} events. With {idle:,} idle sessions stored, retention deletes "
+        f"that many in {seconds:.1f} s, including its pauses. That is {60 / seconds:.1f} times as fast as they arrive."
     )
 
 

@@ -1,16 +1,17 @@
-"""Copy `oah.__version__` into the chart, the manifests and the image tags in the guides. `make reference` runs this."""
+"""Copy `oah.__version__` into the chart, the manifests, the guides and the security policy. `make reference` runs this."""
 
 import re
 
 from oah import __version__
 from tests.support.source import ROOT, files
 
-COPY = re.compile(r"(\boah(?:-agents)?:|newTag: |^version: |^appVersion: )\d+\.\d+\.\d+", re.MULTILINE)
+COPY = re.compile(r"(\boah(?:-agents)?:|newTag: |^version: |^appVersion: |currently OAH )\d+\.\d+\.\d+", re.MULTILINE)
 
 
 def outdated():
     """Yield each file that names another version, with its corrected text."""
-    for path in (*files(".yaml", ".yml", under=ROOT / "deploy"), *files(".md", under=ROOT / "docs")):
+    manifests = files(".yaml", ".yml", under=ROOT / "deploy")
+    for path in (*manifests, *files(".md", under=ROOT / "docs"), ROOT / "SECURITY.md"):
         text = path.read_text()
         if (current := COPY.sub(rf"\g<1>{__version__}", text)) != text:
             yield path, current
