@@ -220,7 +220,7 @@ class AttemptDelegation:
             cwd=cwd,
             agent_files=self._profile.agent_files,
             has_all_permissions=is_unrestricted,
-            rules=[rule for each in lists for kind in kinds for rule in each.get(kind, ())],
+            rules=[each.get(kind, ()) for each in lists for kind in kinds],
             answers=self._services.answer_rules(self._session),
         )
 

@@ -29,8 +29,8 @@ class EditLimits:
         cwd: The directory against which relative paths in `rules` are resolved.
         agent_files: Patterns for the agent programs' settings files, which can run commands.
         has_all_permissions: Whether the lead may edit those settings files, and files outside `directory`.
-        rules: The permission rules of the lead's program that deny a tool call. Rules that require approval are
-            included if `apply` ran without asking for approval.
+        rules: The permission rules of the lead's program that deny a tool call, in one list for each source. Rules
+            that require approval are included if `apply` ran without asking for approval.
         answers: The workspace's and the profile's rules for answering permission requests.
     """
 
@@ -39,13 +39,13 @@ class EditLimits:
     cwd: str
     agent_files: Sequence[str] = ()
     has_all_permissions: bool = False
-    rules: Sequence[str] = ()
+    rules: Sequence[Sequence[str]] = ()
     answers: AnswerRules = ASK_ALWAYS
 
     def forbids(self, path: str) -> bool:
         """Return whether `apply` must withhold a change of this path below `top`."""
         absolute = f"{self.top}/{path}"
-        if restricts_editing(self.rules, absolute, cwd=self.cwd):
+        if any(restricts_editing(each, absolute, cwd=self.cwd) for each in self.rules):
             return True
         if self.answers.deny_patterns and isinstance(decide(describe_tool_call(absolute), self.answers), Deny):
             return True

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
@@ -19,6 +20,8 @@ from oah.core.model.sessions.session import Session
 
 _RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)(?:\((.*)\))?", re.DOTALL)
 _SEARCH_TOOLS = ("Glob", "Grep")
+_EXCEPTION = re.compile(r"!(?!\.\.?/|[/~])[^\[\\]*[^\[\\/]")
+"""The exceptions whose effect is certain. Any other is ignored, which only withholds more files."""
 _Segments = tuple[str, ...]
 
 
@@ -69,34 +72,66 @@ def anchor_in_copy(rules: Mapping[str, Any], original: Original | None, top: str
 
 def _move(rule: str, original: Original, top: str) -> Iterator[str]:
     match = _RULE.fullmatch(rule)
-    if match is None or not match[2] or not (original.directory or match[2].startswith("//")):
+    if (
+        match is None
+        or not match[2]
+        or match[2].startswith("!")
+        or not (original.directory or match[2].startswith("//"))
+    ):
         return
     if (pattern := _resolve(match[2], original.path)) is None:
         return
     source, target = map(_split, original.locate_in(top))
+    if match[2].endswith("/**"):
+        pattern += ("**",)
     for rest in sorted(_consume(pattern, source)):
         yield f"{match[1]}(//{'/'.join(target + (rest or ('**',)))})"
 
 
 def restricts_editing(rules: Iterable[str], path: str, *, cwd: str) -> bool:
-    """Return whether a rule covers an edit of an absolute path. An agent may not edit a file that it cannot read."""
+    """Return whether the rules of one settings file cover an edit of an absolute path.
+
+    An agent may not edit a file that it cannot read. As in gitignore, the last rule for a file or a directory decides.
+    An exception such as `Read(!NAME)` only lifts relative rules of the same tool, and not below a covered directory.
+    """
+    names = _split(path)
+    covered: dict[tuple[str, bool], set[int]] = defaultdict(set)
     for match in filter(None, map(_RULE.fullmatch, rules)):
-        pattern = _resolve(match[2], cwd) if match[2] not in (None, "", "*") else ()
-        if match[1] not in _SEARCH_TOOLS and pattern is not None and () in _consume(pattern, _split(path)):
+        tool, text = match[1], (match[2] or "").strip()
+        if tool in _SEARCH_TOOLS:
+            continue
+        if text in ("", "*"):
             return True
-    return False
+        if _EXCEPTION.fullmatch(text):
+            covered[tool, False] -= _find_depths(_resolve(text[1:], cwd), names)
+        elif not text.startswith("!"):
+            covered[tool, text.startswith("//")] |= _find_depths(_resolve(text, cwd), names)
+    return any(covered.values())
+
+
+def _find_depths(pattern: _Segments | None, path: _Segments) -> set[int]:
+    """Return the depth of each directory in `path`, and of the file itself, that the pattern names."""
+    if not pattern:
+        return set() if pattern is None else {0}
+    remaining, depths = {pattern}, set()
+    for depth, name in enumerate(path, start=1):
+        remaining = {rest for each in remaining if each for rest in _advance(each, name)}
+        if () in remaining:
+            depths.add(depth)
+    return depths
 
 
 def _resolve(pattern: str, cwd: str) -> _Segments | None:
     """Resolve a rule's pattern against `cwd`, and return its segments from the file system's root.
 
     Returns None for a pattern that starts with `~` or a single `/`, because it has a separate absolute form.
+    Claude Code drops a final `/**` first, so `NAME/**` matches at any depth as `NAME` does.
     """
     if pattern.startswith("//"):
-        return _split(pattern)
+        return _split(pattern.removesuffix("/**"))
     if pattern.startswith(("/", "~")):
         return None
-    relative = pattern.removeprefix("./").rstrip("/")
+    relative = pattern.removeprefix("./").removesuffix("/**").rstrip("/")
     return _split(f"{cwd}/{relative}" if "/" in relative else f"{cwd}/**/{relative}")
 
 
@@ -123,5 +158,13 @@ def _advance(pattern: _Segments, name: str) -> Iterator[_Segments]:
     elif pattern[0] == "**":
         yield pattern
         yield from _advance(pattern[1:], name)
-    elif name in (pattern[0], re.sub(r"\\(.)", r"\1", pattern[0])) or fnmatchcase(name.lower(), pattern[0].lower()):
+    elif name in (pattern[0], re.sub(r"\\(.)", r"\1", pattern[0])) or _matches(pattern[0], name):
         yield pattern[1:]
+
+
+def _matches(segment: str, name: str) -> bool:
+    """Return whether a segment can match a name. Programs disagree about some classes, which match anything here."""
+    glob = re.sub(r"\\([*?\[])|\\(.)", lambda found: f"[{found[1]}]" if found[1] else found[2], segment)
+    if "]" in glob and any(start in glob for start in ("[!", "[^", "[:")):
+        glob = f"{glob.partition('[')[0]}*{glob.rpartition(']')[2]}"
+    return fnmatchcase(name.lower(), glob.lower())

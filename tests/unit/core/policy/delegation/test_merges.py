@@ -70,7 +70,7 @@ def test_settings_and_files_outside_the_directory_need_all_permissions(path, exp
     [
         ("Edit(//shop/LICENSE)", "LICENSE"),
         ("Write(//shop/license)", "LICENSE"),
-        ("Read(./db/**)", "db/a.sql"),
+        ("Read(./db/**)", "db/a.sql web/db/b"),
         ("Edit(db/)", "db/a.sql web/db/b"),
         ("Edit(*.sql)", "db/a.sql"),
         ("Edit(//shop/*/b)", ""),
@@ -83,7 +83,7 @@ def test_settings_and_files_outside_the_directory_need_all_permissions(path, exp
     ],
 )
 def test_rules_bind_a_lead_with_all_permissions(rule, forbidden):
-    limits = EditLimits(top="/shop", cwd="/shop", has_all_permissions=True, rules=[rule])
+    limits = EditLimits(top="/shop", cwd="/shop", has_all_permissions=True, rules=[[rule]])
     assert list(filter(limits.forbids, ("LICENSE", "db/a.sql", "web/db/b"))) == forbidden.split()
 
 

@@ -5,7 +5,7 @@ import pytest
 from oah.core.parsing.patch import split_patch
 from oah.core.policy.delegation.merges import EditLimits, is_withheld
 
-LIMITS = EditLimits(top="/shop", cwd="/shop", rules=["Edit(//shop/LICENSE)"])
+LIMITS = EditLimits(top="/shop", cwd="/shop", rules=[["Edit(//shop/LICENSE)"]])
 
 
 @pytest.mark.parametrize(
