@@ -1,4 +1,4 @@
-"""Copy `oah.__version__` into the chart, the manifests, the guides and the security policy. `make reference` runs this."""
+"""Copy `oah.__version__` into the chart, the manifests and the docs. `make reference` runs this."""
 
 import re
 
