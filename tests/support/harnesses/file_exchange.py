@@ -119,3 +119,21 @@ class Pair:
             shutil.rmtree(path)
             (self._saved / str(number)).rename(path)
         self.whole = whole
+
+
+def read_files(top):
+    """Return the mode and the content of each file and link in a working tree, without nested git directories."""
+    paths = (each for each in top.rglob("*") if ".git" not in each.relative_to(top).parts)
+    return {
+        str(each.relative_to(top)): (
+            each.lstat().st_mode,
+            os.readlink(each) if each.is_symlink() else each.read_bytes(),
+        )
+        for each in paths
+        if each.is_symlink() or each.is_file()
+    }
+
+
+def list_changed(before, after):
+    """Return the paths that differ between two results of `read_files`."""
+    return {path for path in {*before, *after} if before.get(path) != after.get(path)}
