@@ -483,7 +483,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Worker {{ $labels.culprit }} cannot run an agent ({{ $labels.cause }})"
+          summary: "Worker {{ $labels.culprit }} needs repair ({{ $labels.cause }})"
           runbook_url: docs/how-to/runbooks.md#oahworkerbroken
           dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahRepositoryRefuses

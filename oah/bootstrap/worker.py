@@ -24,6 +24,7 @@ from oah.adapters.forge.pull_requests import HttpForge
 from oah.adapters.git.exchange import GitExchange
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.adapters.homes.ignored_files import copy_ignored
+from oah.adapters.homes.start_stamp import StartStamp
 from oah.adapters.hooks.caller import HookExecutor
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
 from oah.adapters.schemas.evaluator import SchemaEvaluator
@@ -224,9 +225,8 @@ def build_worker_context(
     gauge = ProcessStatsSampler()
     profile_rules = build_profile_rules(settings, catalogue)
     granted = tuple if served_pools is None else served_pools.list_repositories
-    homes = DirectoryHomes(
-        build_home_directories(settings, granted), blobs, starting_blobs=starting_blobs, telemetry=resources.telemetry
-    )
+    directories = build_home_directories(settings, granted)
+    homes = DirectoryHomes(directories, blobs, starting_blobs=starting_blobs, telemetry=resources.telemetry)
     spares = build_spares(replace(resources, blobs=starting_blobs), worker_id)
     slots = 1 if section.single_use else section.slots
     changes = build_change_tracker(settings, blobs, granted)
@@ -298,6 +298,8 @@ def build_worker_context(
         diffs=changes,
         exchanges=partial(GitExchange, changes, copy_ignored),
         place=homes.mark(),
+        lock_id=identity.read_lock_id(),
+        read_start_stamp=StartStamp(directories.own, worker_id).read,
         cleanup=build_local_home_cleanup(resources),
         free_disk_space=build_disk_eviction(resources, homes, spares, lambda name: profile_rules(name).home),
         secrets=resources.secrets,

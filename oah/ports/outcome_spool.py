@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from oah.core.model.providers.usage import Usage
 from oah.ports.store.protocol import RunFence, Settlement
 
 
 class OutcomeSpool(Protocol):
-    """Keeps attempts' outcomes on the worker's disk until they can be written to SQL.
+    """Keeps attempts' outcomes and usage on the worker's disk until they can be written to SQL.
 
     The spool is stored next to the lock file that reserves the worker's name.
     """
@@ -26,12 +27,20 @@ class OutcomeSpool(Protocol):
         """Mark outcomes as delivered, whether SQL stored them or rejected them because their attempt was stale."""
         ...
 
-    def worker_ids(self) -> tuple[str, ...]:
-        """Return the IDs of earlier worker processes that used this name and directory."""
+    def save_usage(self, fence: RunFence, by_model: Mapping[str, Usage]) -> None:
+        """Replace an attempt's undelivered usage, which an empty mapping removes. Raises Unavailable."""
         ...
 
-    def record_worker_id(self, worker_id: str) -> None:
-        """Record this process's worker ID. Call before the first claim."""
+    def read_usage(self) -> Mapping[RunFence, Mapping[str, Usage]]:
+        """Return the undelivered usage of each attempt, by model."""
+        ...
+
+    def read_history(self) -> Mapping[str, str | None]:
+        """Map the ID of each earlier process with this name and directory to its lock's ID, if that is known."""
+        ...
+
+    def record_worker_id(self, worker_id: str, lock_id: str) -> None:
+        """Record this process's worker ID and the ID of its lock. Call before the first claim."""
         ...
 
     def close(self) -> None: ...

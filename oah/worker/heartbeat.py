@@ -69,6 +69,7 @@ def send_heartbeat(
         address=context.address(),
         token=context.token,
         storage_id=context.place,
+        start_stamp=context.read_start_stamp(),
         cpu_percent=process_stats.cpu_percent,
         rss_bytes=process_stats.rss_bytes,
         sessions={a.fence.session_id: a.fence.run_id for a in working},

@@ -1,7 +1,7 @@
 """Reserve a worker name by locking a file in `<data>/workers/<name>/`.
 
 Holding the lock proves that earlier worker processes with this name on this host have exited, so their agents can be
-killed and their runs recovered. The same name on another host is a different worker.
+killed and their runs recovered. It proves nothing about a process that held a copy of the file, on another machine.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import secrets
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -39,6 +40,12 @@ class Identity:
         A restarted worker can have the same name, so the nonce distinguishes it from its earlier processes.
         """
         return WorkerId(f"{self.name}.{nonce[:12]}")
+
+    def read_lock_id(self) -> str:
+        """Return a value that differs for each copy of the lock file, and after each boot."""
+        status = os.fstat(self.descriptor)
+        boot = _read(Path("/proc/sys/kernel/random/boot_id")) or secrets.token_hex()
+        return f"{boot} {status.st_dev} {status.st_ino}"
 
     def mark_ready(self) -> None:
         """Record that this process has started its PTY host and accepts runs. A full disk only loses the record."""

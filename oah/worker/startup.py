@@ -1,7 +1,4 @@
-"""Clean up after earlier processes of this worker, before it claims its first session.
-
-They are known to be dead, so recovery need not wait for their leases to expire.
-"""
+"""Clean up after earlier processes of this worker, before it claims its first session."""
 
 from __future__ import annotations
 
@@ -9,12 +6,13 @@ import logging
 import threading
 from collections.abc import Callable
 
-from oah.core.model.ids import WorkerId
 from oah.errors import Broken, OahError
 from oah.ports.terminal import HostLost
 from oah.runtime.loop import STORE_BACKOFF
 from oah.worker.context import WorkerContext
 from oah.worker.dispatch.settler import Settler
+from oah.worker.predecessors import Predecessors
+from oah.worker.state.provider_requests import deliver_spooled_usage
 
 log = logging.getLogger(__name__)
 _QUIET_SECONDS = 10
@@ -34,7 +32,7 @@ def prepare_worker(
     after_recovery: Callable[[], None],
     cordons: Callable[[], None],
 ) -> None:
-    """Kill leftover processes, deliver spooled outcomes, recover runs, pass the preflight and load cordons.
+    """Kill leftover processes, deliver spooled outcomes and usage, recover runs, pass the preflight and load cordons.
 
     Raises `Broken` (`agent_unkillable`) if a leftover process survives.
     """
@@ -45,13 +43,24 @@ def prepare_worker(
         context.telemetry.count("oah_agents_killed_total", swept.killed, reason="swept")
     context.agent_host.start(host_lost, on_frozen=refresh_deadlines)
     worker_id = context.worker_id
-    previous_ids = [WorkerId(each) for each in context.outcomes.worker_ids()]
+    history = context.outcomes.read_history()
+    predecessors = Predecessors(
+        worker_id=worker_id,
+        lock_id=context.lock_id,
+        owners=context.store.owners,
+        broker=context.broker,
+        epochs=context.epochs,
+        recover=context.recover,
+        lease=context.rules.lease,
+        period=context.rules.period,
+    )
     _retry(lambda: context.store.recovery.record_worker(worker_id, context.name, context.host), stopping)
     _retry(settler.deliver_spooled, stopping)
-    if previous_ids:
-        _retry(lambda: context.recover.recover_dead_workers(previous_ids, by=worker_id), stopping)
+    _retry(lambda: deliver_spooled_usage(context.outcomes, context.store.usage), stopping)
+    if history:
+        _retry(lambda: predecessors.recover_runs(history, stopping), stopping)
     _retry(after_recovery, stopping)
-    context.outcomes.record_worker_id(worker_id)
+    context.outcomes.record_worker_id(worker_id, context.lock_id)
     _retry(context.epochs.current, stopping)
     if context.preflight is not None:
         _retry(context.preflight, stopping)

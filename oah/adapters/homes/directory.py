@@ -254,6 +254,8 @@ class DirectoryHomes:
                     return False
                 if missing := [str(path) for name, path in trees.paths.items() if not trees.exists(name)]:
                     raise AgentError(f"{missing[0]} has disappeared", code="home_unavailable")
+                if any(trees.is_outdated(name, state) for name in trees.paths):
+                    raise AgentError("this host has an outdated copy of the session's files", code="home_unavailable")
                 empty = Snapshot({}, state.place, session.session_ref)
                 saved = trees.save(state.snapshot, empty, generation=state.generation + 1, partial=False)
                 outdated = (FileWarningCode.NOT_SAVED, FileWarningCode.OMITTED)

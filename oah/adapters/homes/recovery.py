@@ -103,9 +103,11 @@ class Recovery:
         previous = self._previous
         key = previous.snapshot or (previous.archive if name == HOME else " ".join(previous.work))
         only_copy = previous.mode is not HomeMode.ARCHIVED or not previous.is_saved or not key
-        return self._trees.exists(name) and (
-            (self._same_host and only_copy) or (key is not None and key != "" and self._trees.is_based_on(name, key))
-        )
+        if not self._trees.exists(name):
+            return False
+        if self._same_host and only_copy:
+            return not self._trees.is_outdated(name, previous)
+        return key is not None and key != "" and self._trees.is_based_on(name, key)
 
     def _from_snapshot(self, key: str) -> Recovered:
         previous, snapshot = self._previous, self._trees.store.load(key)
@@ -117,6 +119,7 @@ class Recovery:
             message = f"{previous.host} is unavailable; the run started from {source}, without any later uploads"
             warnings.append(FileWarning(FileWarningCode.MOVED, message))
         restored = self._restore(key, snapshot, trees)
+        self._trees.mark_restored(trees, key)
         warnings += restored.warnings
         absent = list_paths(trees, lambda tree: tree.dropped + tree.unreadable)
         if lacking := ", ".join((*absent, *(trees[WORK].excluded if WORK in trees else ()))):  # A home excludes caches.

@@ -25,8 +25,8 @@ from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.snapshots.writer import save_tree
 from oah.core.model.sessions.delegation import read_delegated
 from oah.core.model.sessions.session import Session, SessionState
-from oah.core.model.storage.artifact import is_checkpoint_key
-from oah.core.model.storage.home import FileWarning, FileWarningCode, HomeMode, HomeRules, Worktree
+from oah.core.model.storage.artifact import blob_generation, is_checkpoint_key, is_snapshot_key
+from oah.core.model.storage.home import FileWarning, FileWarningCode, HomeMode, HomeRules, SessionHome, Worktree
 from oah.core.policy.delegation.workplace import list_copied_paths
 from oah.core.policy.storage.snapshots import HOME_CACHES, HOME_SECRETS, may_hold_work
 from oah.errors import AgentError
@@ -88,6 +88,23 @@ class SessionTrees:
         """
         saved_as = self.saved_as(name)
         return saved_as == key or {saved_as, key} <= set(self._read_lineage(self.paths[name]))
+
+    def is_outdated(self, name: str, home: SessionHome) -> bool:
+        """Return whether the local directory `name` is older than the session's snapshot.
+
+        The storage ID alone cannot show that, because a cloned or restored disk has it too.
+        """
+        key = home.snapshot
+        if not (key and is_snapshot_key(key)) or self.is_based_on(name, key):
+            return False
+        origin = self.saved_as(name) or next(reversed(self._read_lineage(self.paths[name])), None)
+        return blob_generation(origin) < blob_generation(key) if origin else home.is_saved
+
+    def mark_restored(self, names: Collection[str], key: str) -> None:
+        """Record on disk that directories have just been restored from the snapshot `key`."""
+        for name in names:
+            with contextlib.suppress(OSError):
+                _write_sidecar(self.paths[name], "lineage", key)
 
     def _read_lineage(self, path: Path) -> list[str]:
         try:

@@ -1,4 +1,4 @@
-"""Spool undelivered run outcomes and record worker incarnations in `history.db`.
+"""Spool undelivered run outcomes and usage, and record worker incarnations in `history.db`.
 
 The SQLite file lives in the worker's own directory and is not used to share state between processes. Writes return only
 once they are on disk (`synchronous=FULL`).
@@ -9,14 +9,15 @@ from __future__ import annotations
 import json
 import sqlite3
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
 from oah.adapters.sql.db.errors import translate_sql_errors
 from oah.core.model.ids import ClaimToken, RunId, SessionId
-from oah.core.model.runs.report import report_from_dict
+from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.report import report_from_dict, usage_from_dict
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.home import session_home_from_dict
@@ -29,6 +30,11 @@ CREATE TABLE IF NOT EXISTS outcomes (
 );
 CREATE TABLE IF NOT EXISTS incarnations (
   worker_id TEXT PRIMARY KEY, started_at TEXT NOT NULL DEFAULT CURRENT_TIMESTAMP
+);
+CREATE TABLE IF NOT EXISTS locks (worker_id TEXT PRIMARY KEY, lock_id TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS usage (
+  run_id TEXT NOT NULL, attempt INTEGER NOT NULL, token TEXT NOT NULL, session_id TEXT NOT NULL, body TEXT NOT NULL,
+  PRIMARY KEY (run_id, attempt, token)
 );
 """
 
@@ -72,16 +78,33 @@ class SqliteOutcomeSpool:
                 [(f.run_id, f.attempt, f.token) for f in fences],
             )
 
-    def worker_ids(self) -> tuple[str, ...]:
-        with self._lock:
-            rows = self._db.execute(
-                "SELECT worker_id FROM incarnations ORDER BY rowid DESC LIMIT ?", (KEPT_INCARNATIONS,)
-            ).fetchall()
-        return tuple(str(row[0]) for row in rows)
+    def save_usage(self, fence: RunFence, by_model: Mapping[str, Usage]) -> None:
+        key = (fence.run_id, fence.attempt, fence.token)
+        body = json.dumps({model: usage.to_dict() for model, usage in by_model.items()})
+        with self._lock, translate_sql_errors():
+            if by_model:
+                self._db.execute("INSERT OR REPLACE INTO usage VALUES (?, ?, ?, ?, ?)", (*key, fence.session_id, body))
+            else:
+                self._db.execute("DELETE FROM usage WHERE run_id = ? AND attempt = ? AND token = ?", key)
 
-    def record_worker_id(self, worker_id: str) -> None:
+    def read_usage(self) -> dict[RunFence, dict[str, Usage]]:
         with self._lock:
+            rows = self._db.execute("SELECT session_id, run_id, attempt, token, body FROM usage").fetchall()
+        return {
+            RunFence(*fence): {model: usage_from_dict(each) for model, each in json.loads(body).items()}
+            for *fence, body in rows
+        }
+
+    def read_history(self) -> dict[str, str | None]:
+        query = "SELECT worker_id, lock_id FROM incarnations LEFT JOIN locks USING (worker_id)"
+        with self._lock:
+            return dict(self._db.execute(f"{query} ORDER BY incarnations.rowid DESC LIMIT ?", (KEPT_INCARNATIONS,)))
+
+    def record_worker_id(self, worker_id: str, lock_id: str) -> None:
+        with self._lock, self._db:
+            self._db.execute("BEGIN IMMEDIATE")
             self._db.execute("INSERT OR IGNORE INTO incarnations (worker_id) VALUES (?)", (worker_id,))
+            self._db.execute("INSERT OR IGNORE INTO locks VALUES (?, ?)", (worker_id, lock_id))
 
     def close(self) -> None:
         """Close the file."""

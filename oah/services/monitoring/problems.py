@@ -13,6 +13,7 @@ from oah.core.model.fleet.capacity import Limit
 from oah.core.model.fleet.problem import DetectedProblem, HeldRuns, ProblemKind, Severity
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.monitoring import problems as policy
+from oah.core.policy.monitoring.clones import find_clones
 from oah.core.policy.monitoring.problems import format_command
 from oah.core.policy.monitoring.stalled_schedules import find_stalled_schedules
 from oah.core.policy.monitoring.wait_reasons import WaitCode, format_withdrawals
@@ -50,6 +51,7 @@ def list_problems(
         *_find_outages(state),
         *(policy.describe_breaker(each, facts.now) for each in breakers),
         *policy.find_worker_problems(workers),
+        *find_clones(workers),
         *policy.find_failures(facts.endings, breakers, workers, list_failure_times),
         *policy.find_silence(facts.silent_runs),
         *map(policy.describe_quarantine, facts.quarantined),

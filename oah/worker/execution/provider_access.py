@@ -201,6 +201,7 @@ class ProviderAccess:
         context = self._context
         return ProviderRequests(
             context.store.usage,
+            context.outcomes,
             context.secrets,
             context.clock,
             fence,

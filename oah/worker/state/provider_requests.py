@@ -24,6 +24,7 @@ from oah.core.policy.providers.usage_limits import find_reached_limit
 from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.clock import Clock
+from oah.ports.outcome_spool import OutcomeSpool
 from oah.ports.proxy import Forward, Hold, Refuse
 from oah.ports.secrets import Secrets
 from oah.ports.store.runs.results import UsageStore
@@ -69,6 +70,7 @@ class ProviderRequests:
     def __init__(
         self,
         store: UsageStore,
+        spool: OutcomeSpool,
         secrets: Secrets,
         clock: Clock,
         fence: RunFence,
@@ -82,6 +84,8 @@ class ProviderRequests:
         self.fence = fence
         self.has_model = has_model
         self._store, self._secrets, self._clock = store, secrets, clock
+        self._spool = spool
+        self._spooled: dict[str, Usage] = {}
         self._telemetry = telemetry
         self._workspace_id = workspace_id
         self._limited, self._limits_cost = limited, False
@@ -234,14 +238,24 @@ class ProviderRequests:
             self._changed.notify_all()
 
     def save(self) -> None:
-        """Store the usage so far. Repeating this counts nothing twice. Raises OahError."""
-        saved = self._saved
+        """Store the usage so far. Repeating this counts nothing twice. Raises OahError.
+
+        During a database outage, the worker's disk keeps the usage for the worker's next start.
+        """
         current = self._sum_by_model()
-        for model, usage in current.items():
-            if usage != saved.get(model, UNKNOWN_USAGE):
-                saved = {**saved, model: usage}
-                self._store.record_usage(self.fence, sum(saved.values(), UNKNOWN_USAGE), model)
-        self._saved = saved
+        try:
+            _record_usage(self._store, self.fence, current, self._saved)
+        except Unavailable:
+            self._replace_spooled(current)
+            raise
+        self._saved = current
+        self._replace_spooled({})
+
+    def _replace_spooled(self, by_model: dict[str, Usage]) -> None:
+        if by_model != self._spooled:
+            with suppress(Unavailable):  # The next save tries again.
+                self._spool.save_usage(self.fence, by_model)
+                self._spooled = by_model
 
     def _sum_by_model(self) -> dict[str, Usage]:
         with self._changed:
@@ -378,3 +392,18 @@ class Request:
 
     def close(self) -> None:
         self._requests.close(self)
+
+
+def deliver_spooled_usage(spool: OutcomeSpool, store: UsageStore) -> None:
+    """Store the usage that an earlier process of this worker could not. Raises `Unavailable`."""
+    for fence, by_model in spool.read_usage().items():
+        _record_usage(store, fence, by_model, {})
+        spool.save_usage(fence, {})
+
+
+def _record_usage(store: UsageStore, fence: RunFence, current: Mapping[str, Usage], saved: Mapping[str, Usage]) -> None:
+    """Raise an attempt's stored total from `saved` to `current`, one model at a time."""
+    for model, usage in current.items():
+        if usage != saved.get(model, UNKNOWN_USAGE):
+            saved = {**saved, model: usage}
+            store.record_usage(fence, sum(saved.values(), UNKNOWN_USAGE), model)

@@ -18,6 +18,7 @@ import pytest
 from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.proxy import exchange, response_body, server
+from oah.adapters.sql.outcome_spool import SqliteOutcomeSpool
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.cipher import AesCipher
 from oah.adapters.system.ids import SystemIds
@@ -32,7 +33,7 @@ from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.protocol import Settlement
 from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.monitoring.wait_reasons import get_wait_reasons
-from oah.worker.state.provider_requests import Route
+from oah.worker.state.provider_requests import Route, deliver_spooled_usage
 from tests.support import eventually
 from tests.support.harnesses.store_driver import StoreDriver
 from tests.support.mocks.cloud import EVENT_STREAM, encode_chunk, encode_frame
@@ -472,6 +473,27 @@ def test_database_outage_holds_only_limited_runs_and_loses_no_usage(site, monkey
             assert len(site.provider.requests) == 1
         assert held.result().status_code == 200
     eventually(lambda: site.usage(free).total_tokens == site.usage(limited).total_tokens == 15)
+
+
+def test_usage_of_a_worker_that_dies_in_a_database_outage_is_stored_at_its_next_start(site, monkeypatch, tmp_path):
+    def fail(*arguments):
+        raise Unavailable("no database")
+
+    run = site.begin()
+    assert run.ask().status_code == 200
+    eventually(lambda: site.usage(run).total_tokens == 15)
+    record_usage = site.store.usage.record_usage
+    monkeypatch.setattr(site.store.usage, "record_usage", fail)
+    assert run.ask().status_code == 200
+    spooled = eventually(site.worker.context.outcomes.read_usage)
+
+    with closing(SqliteOutcomeSpool(tmp_path / "history.db")) as disk:
+        for _ in range(2):
+            disk.save_usage(run.assignment.fence, spooled[run.assignment.fence])
+            deliver_spooled_usage(disk, SimpleNamespace(record_usage=record_usage))
+            assert (site.usage(run).total_tokens, disk.read_usage()) == (30, {})
+    monkeypatch.undo()
+    eventually(lambda: not site.worker.context.outcomes.read_usage())
 
 
 # --- rate limits ---

@@ -80,7 +80,7 @@ class _WrappedStore:
 class SiteWorker:
     """A worker with its own disk, clock and connections. `rules` and `ports` replace parts of its context."""
 
-    def __init__(self, site, disk, *, rules=None, settings=None, wrap_store=None, checks=False, **ports):
+    def __init__(self, site, disk, *, name=None, rules=None, settings=None, wrap_store=None, checks=False, **ports):
         self._site = site
         self.disk = site.root / disk
         self.clock = SkippingClock()
@@ -101,7 +101,7 @@ class SiteWorker:
         if settings and "secrets_key" in settings:
             secrets = WorkspaceSecrets(site.store.secrets, build_cipher(resources.settings), WorkerSecrets())
             resources = replace(resources, secrets=secrets)
-        self._identity = reserve_name(self.disk, disk, exact=False)
+        self._identity = reserve_name(self.disk, name or disk, exact=False)
         self.id = self._identity.worker_id(resources.ids.nonce())
         idle = {name: [None] for name in ("start", "stop", "extend", "confirm_mark")}
         programs = Programs(
@@ -232,12 +232,11 @@ class Site(ExitStack):
             data_dir=self.root / disk,
             database_url=self.database_url,
             blobs_dir=self.root / "blobs",
-            homes_mode="archived",
             stale_run_recovery_strategy="requeue_running",
             api_host="127.0.0.1",
             api_port=0,
             worker=worker | fields.pop("worker", {}),
-            **{"secrets_key": "dummy-key-" * 4} | fields,
+            **{"secrets_key": "dummy-key-" * 4, "homes_mode": "archived"} | fields,
         )
 
     def _start_api(self):

@@ -93,7 +93,7 @@ class ProxyWorker:
     def __init__(self, store, secrets, ids, **ports):
         rules = defaultdict(ProfileRules, noop=ProfileRules(provider=RULES), pi=ProfileRules(provider=ProviderRules()))
         parts = {"secrets": secrets, "ids": ids, "profile": rules.__getitem__, "start_proxy": self._start_proxy}
-        context = worker_doubles.context(store, None, clock=SystemClock(), **parts, **ports)
+        context = self.context = worker_doubles.context(store, None, clock=SystemClock(), **parts, **ports)
         self.table = LeaseTable(lease=context.rules.lease, margin=context.rules.margin)
         self.access = ProviderAccess(context, self.table)
         self.secrets = secrets

@@ -70,6 +70,7 @@ class Log:
 
     def __init__(self) -> None:
         self.rows: dict[RunFence, Settlement] = {}
+        self.usage = {}
 
     def save(self, settlements: Sequence[Settlement]) -> None:
         for settlement in settlements:
@@ -82,10 +83,16 @@ class Log:
         for fence in fences:
             self.rows.pop(fence, None)
 
-    def worker_ids(self) -> tuple[str, ...]:
-        return ()
+    def save_usage(self, fence, by_model):
+        self.usage = {each: usage for each, usage in {**self.usage, fence: by_model}.items() if usage}
 
-    def record_worker_id(self, worker_id: str) -> None: ...
+    def read_usage(self):
+        return self.usage
+
+    def read_history(self):
+        return {}
+
+    def record_worker_id(self, worker_id: str, lock_id: str) -> None: ...
 
     def close(self) -> None: ...
 

@@ -118,6 +118,8 @@ class WorkerReport:
     """The memory and processes of each session, warm ones included."""
     storage_id: str | None = None
     """Identifies the disk with the worker's session directories. None if the worker cannot serve files."""
+    start_stamp: str | None = None
+    """The worker that last started on that disk. It differs between the copies of a disk."""
     waiting: int = 0
     """Runs that wait for an answer or for their children. `parked` includes them."""
     limits: Mapping[str, Room] = field(default_factory=dict)

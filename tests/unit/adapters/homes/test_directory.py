@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -72,6 +73,37 @@ def test_a_host_that_lost_its_disk_has_lost_its_homes(hosts: Hosts) -> None:
     state = hosts.host("a").prepare(session(), LOCAL).state
     (hosts.root / "a").rename(hosts.root / "gone")
     assert hosts.host("a").prepare(session(state), LOCAL).lost == "home_lost"
+
+
+def work(host, state, text):
+    """Run a turn that appends to a file of a `local` session, and return the prepared home."""
+    place = host.prepare(session(state, cwd=None), LOCAL)
+    write(place.home, (read(place.home) if state else "") + text)
+    return place
+
+
+@pytest.mark.parametrize("is_copied_before_the_save", [False, True])
+def test_restored_disk_is_not_current_after_a_later_snapshot(hosts, is_copied_before_the_save):
+    a, disk, backup = hosts.host("a"), hosts.root / "a", hosts.root / "backup"
+    first = work(a, None, "1")
+    if is_copied_before_the_save:
+        shutil.copytree(disk, backup)
+    state = a.save(first, session(cwd=None), LOCAL)
+    if not is_copied_before_the_save:
+        shutil.copytree(disk, backup)
+    state = a.save(work(a, state, "2"), session(state, cwd=None), LOCAL)
+    shutil.rmtree(disk)
+    backup.rename(disk)
+    assert read(work(hosts.host("a"), state, "3").home) == "123"
+
+
+@pytest.mark.parametrize("unsaved", [False, True])
+def test_directory_that_was_restored_here_keeps_its_later_changes(hosts, unsaved):
+    a = hosts.host("a")
+    state = a.save(work(a, None, "1"), session(cwd=None), LOCAL)
+    assert a.evict(session(state, cwd=None), LOCAL, is_idle=lambda: True)
+    work(a, state, "2")
+    assert read(work(a, replace(state, unsaved=unsaved), "3").home) == "123"
 
 
 def test_concurrent_workers_agree_on_disk_id(hosts: Hosts) -> None:
