@@ -1,6 +1,6 @@
 """The kinds of repository in which applies, children, diffs and pushes must work.
 
-Every shape starts from `FILES`. In each, the agent runs `AGENT` and the user runs `USER`, besides the shape's own edits.
+Every shape starts from `FILES`. The agent runs `AGENT` and the user runs `USER`, besides the shape's own edits.
 """
 
 from collections.abc import Mapping
@@ -59,12 +59,13 @@ class Shape:
 
 def edit_both(name):
     """Return the fields of a shape in which both sides edit another file like `app/a`."""
-    return {"agent": AGENT.split(";")[0].replace("app/a", name), "user": USER.replace("app/a", name)}
+    return {"agent": f"sed -i 1cagent {name}", "user": USER.replace("app/a", name)}
 
 
 SUBMODULE = (
     "git init -q ../library; git -C ../library commit -qm one --allow-empty; git -C ../library branch one;"
-    'git -C ../library commit -qm two --allow-empty; git -c protocol.file.allow=always submodule -q add "$PWD/../library" sub'
+    "git -C ../library commit -qm two --allow-empty;"
+    ' git -c protocol.file.allow=always submodule -q add "$PWD/../library" sub'
 )
 OUTSIDE = {
     "agent": "git sparse-checkout disable; echo more >> lib/l; mkdir tests; echo test > tests/t; rm lib/old",
@@ -89,11 +90,13 @@ SHAPES = {
     ),
     "submodule": Shape(
         committed=SUBMODULE,
-        agent="git update-index --cacheinfo 160000 $(git -C ../../origin/library rev-parse one) sub; rm -rf sub; mkdir sub",
+        agent="git update-index --cacheinfo 160000 $(git -C ../../origin/library rev-parse one) sub;"
+        "rm -rf sub; mkdir sub",
         withheld=("sub",),
     ),
     "stripping-filter": Shape(
-        committed="git config filter.strip.clean 'grep -v ^OUT'; echo '*.nb filter=strip' > .gitattributes; seq 5 > x.nb",
+        committed="git config filter.strip.clean 'grep -v ^OUT';"
+        "echo '*.nb filter=strip' > .gitattributes; seq 5 > x.nb",
         agent="sed -i 1cagent x.nb",
         user="sed -i '$c mine' x.nb; echo OUT plot >> x.nb",
         files={"x.nb": MERGED},
@@ -122,7 +125,8 @@ SHAPES = {
         files={"app.rc": b"h\0\n\0"},
     ),
     "crlf": Shape(
-        committed=r"echo '*.bat eol=crlf' > .gitattributes; printf '1\r\n2\r\n3\r\n' > x.bat; git config core.safecrlf false",
+        committed=r"echo '*.bat eol=crlf' > .gitattributes; printf '1\r\n2\r\n3\r\n' > x.bat;"
+        "git config core.safecrlf false",
         agent="sed -i s/1/agent/ x.bat",
         user="sed -i s/3/mine/ x.bat",
         files={"x.bat": b"agent\r\n2\r\nmine\r\n"},
