@@ -84,6 +84,7 @@ class JobCalls(ClientBase):
         filter: Json | None = None,  # noqa: A002 - the name of the field in the interface
         dry_run: bool = False,
         reason: str | None = None,
+        only_if: Json | None = None,
     ) -> documents.RequeueResult:
         """Requeue finished runs by ID or by filter.
 
@@ -95,6 +96,7 @@ class JobCalls(ClientBase):
             filter: Filter to use instead of `run_ids`.
             dry_run: Only return the `total` with a `sample` or the expected `items`.
             reason: Reason to record in the audit log.
+            only_if: A filter that each of up to 100 `run_ids` must still match. Other runs are `skipped`.
 
         Returns:
             Results in `items` for up to 100 IDs, and otherwise a `job` to wait for.
@@ -102,7 +104,7 @@ class JobCalls(ClientBase):
         Raises:
             InvalidRequest: If the filter is invalid, or both or neither of `run_ids` and `filter` are given.
         """
-        body = _select_runs(run_ids, filter) | omit_none(dry_run=dry_run or None, reason=reason)
+        body = _select_runs(run_ids, filter, only_if) | omit_none(dry_run=dry_run or None, reason=reason)
         return self._fetch(documents.RequeueResult, "POST", "/v1/runs/requeue", body=body, once=True)
 
     def jobs(self, /, *, limit: int | None = None, **filters: Any) -> list[documents.Job]:
@@ -200,7 +202,7 @@ class JobCalls(ClientBase):
         return self._list("/v1/audit", {**filters, "since": format_timestamp(since)}, limit=limit)
 
 
-def _select_runs(run_ids: Iterable[Ref] | None, filters: Json | None, only_if: Json | None = None) -> Json:
+def _select_runs(run_ids: Iterable[Ref] | None, filters: Json | None, only_if: Json | None) -> Json:
     ids = None if run_ids is None else list(map(id_of, run_ids))
     return omit_none(run_ids=ids, filter=_encode_filters(filters), only_if=_encode_filters(only_if))
 

@@ -65,7 +65,8 @@ def select_condition(
     given = by_filter or only_if
     if given is None:
         return None
-    require_scope(caller, Scope.READ)
+    if caller.fence is None:  # A run key may list its children, which are all that it can change.
+        require_scope(caller, Scope.READ)
     return given.select(state, caller)
 
 

@@ -15,7 +15,9 @@ from oah.errors import InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Ids
 from oah.ports.store.maintenance.dead_letters import (
+    ANY_DEAD_LETTER,
     DeadLetter,
+    DeadLetterCondition,
     DeadLetterFilter,
     DeadLetterKind,
     DeadLetterResult,
@@ -75,7 +77,9 @@ class DeadLetterService:
 
         Raises `InvalidRequest`, or `Unavailable` for SQL failures.
         """
+        only_if = ANY_DEAD_LETTER
         if isinstance(selection, DeadLetterFilter):
+            only_if = DeadLetterCondition(selection.state, selection.code)
             found = self._find(selection)
             letter_ids = [each.id for each in found]
         else:
@@ -87,9 +91,11 @@ class DeadLetterService:
         if dry_run:
             return DeadLetterBatchResult(tuple(_preview(action, letter_ids, found)), more=more)
         if len(letter_ids) > MAX_INLINE_DEAD_LETTERS:
-            return DeadLetterBatchResult(job=self._create_job(action, letter_ids, workspace_id, by=by), more=more)
+            return DeadLetterBatchResult(
+                job=self._create_job(action, letter_ids, workspace_id, only_if, by=by), more=more
+            )
         return DeadLetterBatchResult(
-            tuple(self._process_inline(action, letter_ids, workspace_id, epoch=epoch, by=by)), more=more
+            tuple(self._process_inline(action, letter_ids, workspace_id, only_if, epoch=epoch, by=by)), more=more
         )
 
     def _find(self, where: DeadLetterFilter) -> list[DeadLetter]:
@@ -114,9 +120,15 @@ class DeadLetterService:
         return found
 
     def _create_job(
-        self, action: DeadLetterAction, names: Sequence[str], workspace_id: WorkspaceId | None, *, by: str
+        self,
+        action: DeadLetterAction,
+        names: Sequence[str],
+        workspace_id: WorkspaceId | None,
+        only_if: DeadLetterCondition,
+        *,
+        by: str,
     ) -> Job:
-        arguments = {"ids": list(names), "workspace": workspace_id}
+        arguments = {"ids": list(names), "workspace": workspace_id, "state": only_if.state, "code": only_if.code}
         return jobs.ask(
             self.store,
             self.queue,
@@ -133,6 +145,7 @@ class DeadLetterService:
         action: DeadLetterAction,
         names: Sequence[str],
         workspace_id: WorkspaceId | None,
+        only_if: DeadLetterCondition,
         *,
         epoch: Callable[[], EpochId | None],
         by: str,
@@ -145,6 +158,7 @@ class DeadLetterService:
                 action,
                 names[begin : begin + CHUNK_SIZE],
                 workspace_id,
+                only_if,
                 epoch=epoch,
                 by=by,
                 fence=None,
@@ -164,7 +178,11 @@ def build_job_handler(
         workspace_id = None if named is None else WorkspaceId(named)
         chunk = letter_ids[begin : begin + CHUNK_SIZE]
         if chunk:
-            _process_chunk(store, broker, action, chunk, workspace_id, epoch=epoch, by=job.created_by, fence=fence)
+            state = job.arguments.get("state")
+            only_if = DeadLetterCondition(DeadLetterState(state) if state else None, job.arguments.get("code"))
+            _process_chunk(
+                store, broker, action, chunk, workspace_id, only_if, epoch=epoch, by=job.created_by, fence=fence
+            )
         return begin + len(chunk) >= len(letter_ids)
 
     return work
@@ -176,13 +194,14 @@ def _process_chunk(
     action: DeadLetterAction,
     names: Sequence[str],
     workspace_id: WorkspaceId | None,
+    only_if: DeadLetterCondition,
     *,
     epoch: Callable[[], EpochId | None],
     by: str,
     fence: JobFence | None,
 ) -> list[DeadLetterResult]:
     commit = store.dead_letters.redrive_chunk if action is DeadLetterAction.REDRIVE else store.dead_letters.purge_chunk
-    done = commit(names, workspace_id, by=by, fence=fence)
+    done = commit(names, workspace_id, by=by, fence=fence, only_if=only_if)
     accepted = [each.accepted for each in done if each.accepted is not None]
     if accepted:
         try:

@@ -82,16 +82,23 @@ class BulkRequeue:
     by: str
     reason: str | None
 
-    def by_ids(self, run_ids: Sequence[RunId], *, dry_run: bool) -> Job | list[RequeueResult]:
-        """Return one result per distinct run, or a job if more than `REQUEUE_BATCH_SIZE` runs must be requeued."""
+    def by_ids(
+        self, run_ids: Sequence[RunId], *, dry_run: bool, only_if: RunSelection | None = None
+    ) -> Job | list[RequeueResult]:
+        """Return one result per distinct run, or a job if more than `REQUEUE_BATCH_SIZE` runs must be requeued.
+
+        A run that no longer matches `only_if` is skipped. Raises `InvalidRequest`.
+        """
         distinct = list(dict.fromkeys(run_ids))
+        if len(distinct) > REQUEUE_BATCH_SIZE and only_if is not None:
+            raise InvalidRequest(f"'only_if' allows at most {REQUEUE_BATCH_SIZE} run IDs", hint="use 'filter' instead")
         if len(distinct) > REQUEUE_BATCH_SIZE and not dry_run:
             return self._start_job(run_ids=distinct)
         results: list[RequeueResult] = []
         for start in range(0, len(distinct), REQUEUE_BATCH_SIZE):
             batch = distinct[start : start + REQUEUE_BATCH_SIZE]
             results += self.store.requeues.requeue_runs(
-                batch, self.workspace_id, by=self.by, reason=self.reason, dry_run=dry_run
+                batch, self.workspace_id, by=self.by, reason=self.reason, dry_run=dry_run, only_if=only_if
             )
         _enqueue(
             self.broker, self.store, self.epoch(), [each.accepted for each in results if each.accepted is not None]
@@ -179,7 +186,12 @@ class RequeueJobHandler:
             self._store_selection(job, fence)
             return False
         accepted = self.store.requeues.requeue_items(
-            fence, job.workspace_id, by=job.created_by, reason=job.arguments.get("reason"), limit=REQUEUE_BATCH_SIZE
+            fence,
+            job.workspace_id,
+            by=job.created_by,
+            reason=job.arguments.get("reason"),
+            limit=REQUEUE_BATCH_SIZE,
+            only_if=_read_selection(job),
         )
         if accepted is None:
             return True
@@ -188,8 +200,8 @@ class RequeueJobHandler:
         return False
 
     def _store_selection(self, job: Job, fence: JobFence) -> None:
-        if stored := next(filter(None, map(job.arguments.get, (*_FIELDS_OF_ARGUMENT, _NEW_ARGUMENT))), None):
-            self.store.requeues.stage_requeue_by_filter(fence, deserialize_selection(stored), last=LISTED)
+        if where := _read_selection(job):
+            self.store.requeues.stage_requeue_by_filter(fence, where, last=LISTED)
             return
         run_ids = [RunId(run_id) for run_id in job.arguments["run_ids"]]
         self.store.requeues.stage_requeue_by_ids(fence, run_ids, job.workspace_id, last=LISTED)
@@ -199,6 +211,11 @@ class RequeueJobHandler:
             return self.epoch()
         except (LeaseError, Unavailable):
             return None
+
+
+def _read_selection(job: Job) -> RunSelection | None:
+    stored = next(filter(None, map(job.arguments.get, (*_FIELDS_OF_ARGUMENT, _NEW_ARGUMENT))), None)
+    return deserialize_selection(stored) if stored else None
 
 
 def _enqueue(broker: Broker, store: Store, epoch: EpochId | None, accepted: Sequence[AcceptedRun]) -> None:

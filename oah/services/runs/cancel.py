@@ -40,13 +40,14 @@ def cancel(
     *,
     by: str,
     kill_after: timedelta | None = None,
+    only_if: RunSelection | None = None,
 ) -> CancelReply:
-    """Cancel a run and its descendants.
+    """Cancel a run and its descendants, unless the run does not match `only_if`.
 
     If `kill_after` is set, an active run's agent is killed when it takes longer than that to stop. Raises `NotFound`,
     or `Unavailable` for SQL failures. Missed Redis updates are repaired later.
     """
-    replies = cancel_many(store, broker, epoch, [run_id], workspace_id, by=by, kill_after=kill_after)
+    replies = cancel_many(store, broker, epoch, [run_id], workspace_id, by=by, kill_after=kill_after, only_if=only_if)
     if run_id not in replies:
         raise NotFound(f"run {run_id} not found")
     return replies[run_id]

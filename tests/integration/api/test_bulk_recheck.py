@@ -1,21 +1,33 @@
 """Test that a bulk action leaves alone an item that has changed since its selection."""
 
 import json
+from datetime import timedelta
 
 import pytest
 from click.testing import CliRunner
 
+from oah.adapters.inprocess.jobs import InlineJobQueue
+from oah.adapters.system.clock import SystemClock
+from oah.adapters.system.ids import SystemIds
 from oah.cli.main import oah
 from oah.errors import InvalidRequest
+from oah.ports.store.maintenance.dead_letters import DeadLetterKind, NewDeadLetter
+from oah.services.maintenance import redrive, requeue
+from oah.services.maintenance.jobs import TASK, RunJob
+from oah.services.maintenance.redrive import DeadLetterAction, DeadLetterService
 from oah.services.runs import cancel
 from tests.support.harnesses.api import deploy
 from tests.support.servers.servers_redis import FakeServer
+
+pytestmark = pytest.mark.expensive
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
 def api(request, tmp_path):
     broker = FakeServer().broker()
-    with deploy(request.getfixturevalue(f"{request.param}_url"), broker, tmp_path) as made:
+    with deploy(
+        request.getfixturevalue(f"{request.param}_url"), broker, tmp_path, jobs=InlineJobQueue(SystemClock())
+    ) as made:
         yield made
     broker.close()
 
@@ -67,3 +79,82 @@ def test_cancel_by_filter_spares_a_run_that_starts_before_the_lock(api, monkeypa
 def test_condition_needs_run_ids(api):
     with pytest.raises(InvalidRequest, match="only_if"):
         api.client().cancel_many(filter={"status": "queued"}, only_if={"pool": "gpu"})
+
+
+def test_single_cancel_checks_its_condition(api):
+    [run] = submit_runs(api, 1)
+    api.start(run["session_id"])
+    assert api.client().cancel(run, only_if={"status": "queued"})["result"] == "skipped"
+    assert api.client().cancel(run, only_if={"status": "running"})["result"] == "signalled"
+
+
+def perform_job(api, job, work):
+    run_job = RunJob(api.store.jobs, {job["kind"]: work}, SystemClock(), SystemIds(), "here", timedelta(minutes=1))
+    api.context.jobs.perform({TASK: run_job}, lambda: True)
+    assert api.client().job(job["id"])["state"] == "completed"
+
+
+def fail_runs(api, count):
+    runs = submit_runs(api, count)
+    for run in runs:
+        api.work(run["session_id"], error="it_broke")
+    return runs
+
+
+def rerun(api, run, **outcome):
+    api.client().requeue(run)
+    api.work(run["session_id"], **outcome)
+
+
+def test_requeue_job_skips_a_run_that_has_run_again_since_its_selection(api):
+    completed, failed_again, unchanged = fail_runs(api, 3)
+    job = api.client().requeue_many(filter={"error_code": "it_broke"})["job"]
+    handler = requeue.RequeueJobHandler(api.store, api.broker, api.store.recovery.current_epoch)
+
+    def handle_and_rerun(job, fence):
+        is_done = handler(job, fence)
+        if job.cursor != requeue.LISTED:
+            rerun(api, completed)
+            rerun(api, failed_again, error="it_broke")
+        return is_done
+
+    perform_job(api, job, handle_and_rerun)
+    assert api.client().job(job["id"])["outcomes"] == {"requeued": 1, "skipped": 2}
+    statuses = [api.client().run(each)["status"] for each in (completed, failed_again, unchanged)]
+    assert statuses == ["completed", "failed", "queued"]
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+def test_requeue_of_listed_runs_skips_one_that_has_completed_since(api, dry_run):
+    runs = fail_runs(api, 2)
+    rerun(api, runs[0])
+    result = api.client().requeue_many(runs, only_if={"status": "failed"}, dry_run=dry_run)
+    assert [each["outcome"] for each in result["items"]] == ["skipped", "requeued"]
+    assert api.client().run(runs[0])["status"] == "completed"
+
+
+@pytest.mark.parametrize("is_job", [False, True])
+@pytest.mark.parametrize("action", DeadLetterAction)
+def test_dead_letter_that_fails_differently_after_its_selection_is_left_alone(api, monkeypatch, action, is_job):
+    def add(code):
+        fields = {"workspace_id": "default", "kind": DeadLetterKind.POISON, "subject": "key", "reason": "unreadable"}
+        api.store.dead_letters.add_dead_letter(NewDeadLetter(id="dlq_1", code=code, **fields))
+
+    find = DeadLetterService._find
+
+    def find_and_change(*arguments):
+        found = find(*arguments)
+        add("second")
+        return found
+
+    add("first")
+    monkeypatch.setattr(DeadLetterService, "_find", find_and_change)
+    monkeypatch.setattr(redrive, "MAX_INLINE_DEAD_LETTERS", 0 if is_job else 1)
+    result = getattr(api.client(), action.value)(code="first")
+    if is_job:
+        work = redrive.build_job_handler(api.store, api.broker, action, epoch=api.store.recovery.current_epoch)
+        perform_job(api, result["job"], work)
+        assert [each["outcome"] for each in api.client().job_items(result["job"]["id"])] == ["conflict"]
+    else:
+        assert "no longer matches" in result["items"][0]["error"]["message"]
+    assert api.store.dead_letters.get_dead_letter("dlq_1", None).state == "dead"

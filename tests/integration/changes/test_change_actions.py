@@ -57,6 +57,21 @@ def test_commands_take_a_change_from_its_preview_to_closed_pull_requests(world):
     assert (world.settle()["a"], a.states[-1], a.read("bump-2", "version")) == ("open", ("bump-2", "open"), "old\n")
 
 
+def test_close_gives_up_no_work_that_appears_during_the_question(world, monkeypatch):
+    def add_work(*_, **__):
+        world.start("echo more > more", "done")
+        return world.settle()
+
+    world.add("a")
+    world.add("done", "new")
+    world.start()
+    world.settle()
+    monkeypatch.setattr("click.confirm", add_work)
+    closed = world.oah("change", "close", NAME, "--json", code=1)
+    assert results(json.loads(closed.stdout)) == {"a": "closed", "done": "refused"}
+    assert world.states() == {"a": "closed", "done": "ready"}
+
+
 def test_repetition_starts_only_what_is_missing_and_a_new_prompt_skips_ended_work(world):
     hosted = {name: world.add(name) for name in ("kept", "merged", "rejected")}
     assert world.start(repositories="kept", run={"timeout_seconds": 77}) == {"kept": "started"}

@@ -56,7 +56,9 @@ from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import RecoveryState, Run
 from oah.errors import Conflict, NotFound, RequestError
 from oah.ports.store.maintenance.dead_letters import (
+    ANY_DEAD_LETTER,
     DeadLetter,
+    DeadLetterCondition,
     DeadLetterFilter,
     DeadLetterKind,
     DeadLetterResult,
@@ -134,15 +136,29 @@ class DeadLetterRepository(Repository):
             return _get_dead_letter(connection, letter_id, workspace_id)
 
     def redrive_chunk(
-        self, ids: Sequence[str], workspace_id: WorkspaceId | None, *, by: str, fence: JobFence | None = None
+        self,
+        ids: Sequence[str],
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        fence: JobFence | None = None,
+        only_if: DeadLetterCondition = ANY_DEAD_LETTER,
     ) -> list[DeadLetterResult]:
-        return self._process_chunk(ids, workspace_id, _make_redrive_action, "redriven", by=by, fence=fence)
+        return self._process_chunk(
+            ids, workspace_id, _make_redrive_action, "redriven", by=by, fence=fence, only_if=only_if
+        )
 
     def purge_chunk(
-        self, ids: Sequence[str], workspace_id: WorkspaceId | None, *, by: str, fence: JobFence | None = None
+        self,
+        ids: Sequence[str],
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        fence: JobFence | None = None,
+        only_if: DeadLetterCondition = ANY_DEAD_LETTER,
     ) -> list[DeadLetterResult]:
         # The subjects of the dead letters stay unchanged.
-        return self._process_chunk(ids, workspace_id, _make_purge_action, "purged", by=by, fence=fence)
+        return self._process_chunk(ids, workspace_id, _make_purge_action, "purged", by=by, fence=fence, only_if=only_if)
 
     def dismiss_run(self, run_id: RunId, workspace_id: WorkspaceId | None, *, by: str) -> Run:
         with self._database.lookup() as sql:
@@ -172,6 +188,7 @@ class DeadLetterRepository(Repository):
         *,
         by: str,
         fence: JobFence | None,
+        only_if: DeadLetterCondition,
     ) -> list[DeadLetterResult]:
         require_storable(by=by)
         wanted = [each for each in dict.fromkeys(ids) if "\0" not in each]
@@ -183,7 +200,7 @@ class DeadLetterRepository(Repository):
         with self._transaction(found) as transaction:
             if work is _make_redrive_action:
                 lock_redrive_mailboxes(transaction, wanted)
-            done = [_process_one(transaction, each, workspace_id, work(by)) for each in wanted]
+            done = [_process_one(transaction, each, workspace_id, _require(only_if, work(by))) for each in wanted]
             if fence is not None:
                 _record_progress(transaction.connection, fence, done, default_code)
         return done
@@ -279,6 +296,18 @@ def _process_one(
         raise
     savepoint.commit()
     return DeadLetterResult(letter_id, accepted=accepted, kind=kind)
+
+
+def _require(only_if: DeadLetterCondition, work: DeadLetterAction) -> DeadLetterAction:
+    def check_and_work(transaction: Transaction, letter: DeadLetter) -> AcceptedRun | None:
+        if only_if.code not in (None, letter.code):
+            raise Conflict(f"{letter.id} no longer matches the filter, because it has failed with {letter.code}")
+        if only_if.state not in (None, letter.state):
+            code = "already_redriven" if letter.state is DeadLetterState.REDRIVEN else "conflict"
+            raise Conflict(f"{letter.id} no longer matches the filter, because it is {letter.state}", code=code)
+        return work(transaction, letter)
+
+    return check_and_work
 
 
 def _make_redrive_action(by: str) -> DeadLetterAction:

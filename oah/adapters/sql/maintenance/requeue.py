@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from sqlalchemy import Connection, Select, and_, bindparam, case, func, insert, or_, select, update
+from sqlalchemy import ColumnElement, Connection, Select, and_, bindparam, case, func, insert, or_, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.breakers.rows import read_backoffs
@@ -24,7 +24,7 @@ from oah.adapters.sql.dead_letter_writer import mark_redriven
 from oah.adapters.sql.maintenance.jobs import record_job_progress
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
 from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.list_filters import select_conditions
+from oah.adapters.sql.runs.list_filters import match_selection, select_conditions
 from oah.adapters.sql.runs.runs import EXCERPT_COLUMNS
 from oah.adapters.sql.schema.maintenance import job_items, jobs
 from oah.adapters.sql.schema.runs import run_steps, runs, sessions, workspaces
@@ -245,6 +245,7 @@ class RequeueRepository(Repository):
         by: str,
         reason: str | None = None,
         dry_run: bool = False,
+        only_if: RunSelection | None = None,
     ) -> list[RequeueResult]:
         require_storable(by=by, reason=reason)
         unique_ids = list(dict.fromkeys(run_ids))
@@ -256,9 +257,9 @@ class RequeueRepository(Repository):
                     session_query.where(sessions.c.id.in_([run.session_id for run in found.values()]))
                 )
                 states = {row.id: SessionState(row.state) for row in rows}
-                return [check_requeue(run_id, found.get(run_id), states) for run_id in unique_ids]
+                return list(_check_runs(connection, unique_ids, found, states, only_if).values())
         with self._transaction(run.session_id for run in found.values()) as transaction:
-            results = _requeue_eligible(transaction, unique_ids, workspace_id, RequeueOrigin(by, reason))
+            results = _requeue_eligible(transaction, unique_ids, workspace_id, RequeueOrigin(by, reason), only_if)
         return [results[run_id] for run_id in unique_ids]
 
     def count_requeue(self, where: RunSelection, *, sample: int = 20) -> RequeueCount:
@@ -303,7 +304,14 @@ class RequeueRepository(Repository):
             _write_items(connection, fence.job_id, 0, [*known, *sorted(unknown)])
 
     def requeue_items(
-        self, fence: JobFence, workspace_id: WorkspaceId | None, *, by: str, reason: str | None, limit: int = 100
+        self,
+        fence: JobFence,
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        reason: str | None,
+        limit: int = 100,
+        only_if: RunSelection | None = None,
     ) -> list[AcceptedRun] | None:
         waiting = (
             select(job_items.c.number, job_items.c.subject)
@@ -314,11 +322,19 @@ class RequeueRepository(Repository):
         with self._database.read() as connection:
             items = connection.execute(waiting).all()
             found = _load_runs(connection, [row.subject for row in items], workspace_id)
+            if only_if is not None:
+                created_at = connection.execute(select(jobs.c.created_at).where(jobs.c.id == fence.job_id)).scalar_one()
+                matching = only_if.matching or ListFilter()
+                only_if = replace(
+                    only_if, matching=replace(matching, until=min(matching.until or created_at, created_at))
+                )
         if not items:
             return None
         with self._transaction(run.session_id for run in found.values()) as transaction:
             subjects = [RunId(row.subject) for row in items]
-            results = _requeue_eligible(transaction, subjects, workspace_id, RequeueOrigin(by, reason, fence.job_id))
+            results = _requeue_eligible(
+                transaction, subjects, workspace_id, RequeueOrigin(by, reason, fence.job_id), only_if
+            )
             ordered_results = [results[run_id] for run_id in subjects]
             accepted = [each.accepted for each in ordered_results if each.accepted is not None]
             transaction.connection.execute(
@@ -358,17 +374,23 @@ def _write_items(connection: Connection, job_id: str, before: int, subjects: Seq
 
 
 def _apply_filter(connection: Connection, statement: Select[Any], where: RunSelection) -> Select[Any]:
-    """Limit a statement to the selection's finished runs. For a requeue, `since` and `until` apply to a run's end."""
-    matching = where.matching or ListFilter()
-    conditions = select_conditions(connection, replace(where, matching=replace(matching, since=None, until=None)))
+    """Limit a statement to the selection's finished runs."""
+    conditions = select_conditions(connection, _without_times(where))
     conditions.append(runs.c.status.in_([status.value for status in where.status if status.terminal]))
     if where.workspace_id is not None:
         conditions.append(runs.c.workspace_id == where.workspace_id)
-    if matching.since is not None:
-        conditions.append(runs.c.ended_at >= matching.since)
-    if matching.until is not None:
-        conditions.append(runs.c.ended_at <= matching.until)
-    return statement.select_from(runs).where(*conditions)
+    return statement.select_from(runs).where(*conditions, *_match_end(where))
+
+
+def _without_times(where: RunSelection) -> RunSelection:
+    return replace(where, matching=replace(where.matching or ListFilter(), since=None, until=None))
+
+
+def _match_end(where: RunSelection) -> list[ColumnElement[bool]]:
+    """Build the conditions for `since` and `until`, which for a requeue apply to a run's end."""
+    matching = where.matching or ListFilter()
+    since = [] if matching.since is None else [runs.c.ended_at >= matching.since]
+    return since if matching.until is None else [*since, runs.c.ended_at <= matching.until]
 
 
 def _count_causes(connection: Connection, where: RunSelection) -> list[RequeueCause]:
@@ -389,13 +411,33 @@ def _load_runs(connection: Connection, run_ids: Sequence[str], workspace_id: Wor
     return {run.id: run for run in map(run_from_row, connection.execute(statement))} if run_ids else {}
 
 
+def _check_runs(
+    connection: Connection,
+    run_ids: Sequence[RunId],
+    found: Mapping[RunId, Run],
+    states: Mapping[SessionId, SessionState],
+    only_if: RunSelection | None,
+) -> dict[RunId, RequeueResult]:
+    results = {run_id: check_requeue(run_id, found.get(run_id), states) for run_id in run_ids}
+    if only_if is None:
+        return results
+    conditions = match_selection(connection, _without_times(only_if))
+    matching = set(connection.scalars(select(runs.c.id).where(runs.c.id.in_(found), *conditions, *_match_end(only_if))))
+    changed = (key for key, each in results.items() if each.outcome is RequeueOutcome.REQUEUED and key not in matching)
+    return results | {key: replace(results[key], outcome=RequeueOutcome.SKIPPED) for key in changed}
+
+
 def _requeue_eligible(
-    transaction: Transaction, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, origin: RequeueOrigin
+    transaction: Transaction,
+    run_ids: Sequence[RunId],
+    workspace_id: WorkspaceId | None,
+    origin: RequeueOrigin,
+    only_if: RunSelection | None,
 ) -> dict[RunId, RequeueResult]:
     """Check each run under its session's lock and requeue the eligible ones, preserving their order per session."""
     found = _load_runs(transaction.connection, run_ids, workspace_id)
     states = get_session_states(transaction)
-    results = {run_id: check_requeue(run_id, found.get(run_id), states) for run_id in run_ids}
+    results = _check_runs(transaction.connection, run_ids, found, states, only_if)
     eligible = [found[run_id] for run_id, each in results.items() if each.outcome is RequeueOutcome.REQUEUED]
     eligible.sort(key=lambda run: (run.session_id, run.position))
     for accepted in requeue_locked_runs(transaction, eligible, origin):

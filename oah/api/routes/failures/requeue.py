@@ -10,7 +10,7 @@ from pydantic import Field
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
-from oah.api.dependencies.run_selection import RequeueFilterBody, warn_of_unknown_names
+from oah.api.dependencies.run_selection import RequeueFilterBody, select_condition, warn_of_unknown_names
 from oah.api.openapi.responses import returns
 from oah.api.routes.failures.jobs import job_document
 from oah.api.routes.work.sessions import build_fork
@@ -50,6 +50,9 @@ class RequeueBody(Body):
         default=None, description="IDs of the runs."
     )
     filter: RequeueFilterBody | None = Field(default=None, description="Selection to use instead of IDs.")
+    only_if: RequeueFilterBody | None = Field(
+        default=None, description="Filter that each of up to 100 `run_ids` must still match. It needs the `read` scope."
+    )
     dry_run: bool = Field(default=False, description="Preview the result without changing anything.")
     reason: str | None = Field(default=None, description="Reason to record.")
 
@@ -100,7 +103,7 @@ def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Respo
     """Requeue runs by ID or by filter.
 
     A short list of IDs returns one result per run. A long list or a filter returns 202 with a job to poll. `dry_run`
-    previews the result.
+    previews the result. A run that no longer matches `filter` or `only_if` is `skipped`.
     """
     if (body.run_ids is None) == (body.filter is None):
         raise InvalidRequest("exactly one of 'run_ids' and 'filter' is required")
@@ -117,9 +120,10 @@ def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Respo
     )
     if body.filter is not None and body.filter.status == []:
         raise InvalidRequest("a filter cannot requeue no status", code="run_requeue_invalid_status")
+    only_if = body.only_if and select_condition(state, caller, body.filter, body.only_if)
     selection = None if body.filter is None else body.filter.select(state, caller)
     result = (
-        service.by_ids(state.expand_run_ids(caller, body.run_ids or []), dry_run=body.dry_run)
+        service.by_ids(state.expand_run_ids(caller, body.run_ids or []), dry_run=body.dry_run, only_if=only_if)
         if selection is None
         else service.by_filter(selection, dry_run=body.dry_run)
     )

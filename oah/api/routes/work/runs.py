@@ -227,8 +227,16 @@ def get_run_transcript(
     )
 
 
+class CancelIfBody(CancelBody):
+    """Options for cancelling runs that were selected earlier."""
+
+    only_if: RequeueFilterBody | None = Field(
+        default=None, description="Filter that a run must still match. An API key needs the `read` scope too."
+    )
+
+
 @router.post("/runs/{run_id}/cancel", **returns(documents.Cancellation, 202), **needs_scope_or_parent(Scope.RUN))
-def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelBody | None = None) -> Response:
+def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelIfBody | None = None) -> Response:
     """Cancel a run and its unfinished children.
 
     A queued run is cancelled immediately, an active run is stopped by its worker, and a finished run is unchanged.
@@ -242,19 +250,17 @@ def cancel_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: CancelB
         resolve_run_workspace(state, caller, run_id),
         by=caller.actor,
         kill_after=None if body is None else body.kill_after,
+        only_if=None if body is None else select_condition(state, caller, None, body.only_if),
     )
     return json_response(_report_cancellation(state, found), 202)
 
 
-class BulkCancelBody(CancelBody):
+class BulkCancelBody(CancelIfBody):
     """Runs to cancel together, by ID or by filter."""
 
     run_ids: list[str] | None = Field(default=None, max_length=cancel.MAX_RUNS, description="IDs of the runs.")
     filter: RequeueFilterBody | None = Field(
         default=None, description="Selection to use instead of IDs. It needs the `read` scope too."
-    )
-    only_if: RequeueFilterBody | None = Field(
-        default=None, description="Filter that each of `run_ids` must still match. It needs the `read` scope too."
     )
 
 

@@ -275,8 +275,14 @@ def close(connection: Connection, /, name: str, *, yes: bool, **options: Any) ->
         if not (yes or confirm(f"Close the change in {_count_repositories(selected)}, with its pull requests?")):
             raise OahError("nothing was closed")
 
-    def action(*, dry_run: bool, **arguments: Any) -> documents.ChangeResult:
-        return client.close_change(name, discard=dry_run or bool(losing), dry_run=dry_run, **arguments)
+    def action(*, dry_run: bool, repositories: list[str] | None, **arguments: Any) -> documents.ChangeResult:
+        if dry_run or not losing:
+            return client.close_change(name, discard=dry_run, dry_run=dry_run, repositories=repositories, **arguments)
+        # The confirmation covers no work that another repository has gained since.
+        result = client.close_change(name, discard=True, repositories=losing, **arguments)
+        if others := [each for each in repositories or () if each not in losing]:
+            result["items"] += client.close_change(name, repositories=others, **arguments)["items"]
+        return result
 
     _Invocation(client, name, **options).confirm_and_apply(action, approve)
 

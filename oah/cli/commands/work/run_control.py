@@ -117,8 +117,11 @@ def _cancel_batch(
     """Cancel the runs that still match the filters. A run without a result is left for a request of its own."""
     skipped: list[documents.Cancellation] = []
     if filters:
-        with suppress(InvalidRequest, Forbidden):  # With an older API or a run key, this command checks the filters.
-            return client.cancel_many(run_ids, grace=grace, force=force, only_if=filters)
+        with suppress(InvalidRequest):  # An API before 0.10.0 cannot check the filters, so this command does.
+            try:
+                return client.cancel_many(run_ids, grace=grace, force=force, only_if=filters)
+            except Forbidden:  # A run key cancels one run at a time.
+                return [client.cancel(each, grace=grace, force=force, only_if=filters) for each in run_ids]
         matching = {run["id"] for run in _find_cancellable(client, filters)}
         changed = (client.run(each) for each in run_ids if each not in matching)
         skipped = [{"id": run["id"], "status": run["status"], "result": "skipped"} for run in changed]

@@ -100,6 +100,17 @@ class DeadLetterFilter:
 
 
 @dataclass(frozen=True, slots=True)
+class DeadLetterCondition:
+    """The parts of a filter that a dead letter can stop matching. A bulk action refuses a dead letter that has."""
+
+    state: DeadLetterState | None = None
+    code: str | None = None
+
+
+ANY_DEAD_LETTER = DeadLetterCondition()
+
+
+@dataclass(frozen=True, slots=True)
 class DeadLetterResult:
     """Result of redriving or purging one dead letter.
 
@@ -145,7 +156,13 @@ class DeadLetterStore(Protocol):
         ...
 
     def redrive_chunk(
-        self, ids: Sequence[str], workspace_id: WorkspaceId | None, *, by: str, fence: JobFence | None = None
+        self,
+        ids: Sequence[str],
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        fence: JobFence | None = None,
+        only_if: DeadLetterCondition = ANY_DEAD_LETTER,
     ) -> list[DeadLetterResult]:
         """Redrive dead letters in one transaction, with a savepoint for each.
 
@@ -159,7 +176,13 @@ class DeadLetterStore(Protocol):
         ...
 
     def purge_chunk(
-        self, ids: Sequence[str], workspace_id: WorkspaceId | None, *, by: str, fence: JobFence | None = None
+        self,
+        ids: Sequence[str],
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        fence: JobFence | None = None,
+        only_if: DeadLetterCondition = ANY_DEAD_LETTER,
     ) -> list[DeadLetterResult]:
         """Delete dead letters and emit `dead_letter.purged`, with the same guarantees as `redrive_chunk`."""
         ...

@@ -20,6 +20,8 @@ class RequeueOutcome(StrEnum):
     INVALID_STATUS = "invalid_status"
     NOT_FOUND = "not_found"
     SESSION_CLOSED = "session_closed"
+    SKIPPED = "skipped"
+    """The run no longer matches the filter that selected it."""
     WAITING = "waiting"
     """The job has not processed this item yet."""
 
@@ -82,8 +84,12 @@ class RequeueStore(Protocol):
         by: str,
         reason: str | None = None,
         dry_run: bool = False,
+        only_if: RunSelection | None = None,
     ) -> list[RequeueResult]:
-        """Requeue runs in one transaction, preserving their order within each session. Results follow input order."""
+        """Requeue runs in one transaction, preserving their order within each session. Results follow input order.
+
+        A run that does not match `only_if` under its session's lock is skipped.
+        """
         ...
 
     def count_requeue(self, where: RunSelection, *, sample: int = 20) -> RequeueCount: ...
@@ -102,10 +108,18 @@ class RequeueStore(Protocol):
         ...
 
     def requeue_items(
-        self, fence: JobFence, workspace_id: WorkspaceId | None, *, by: str, reason: str | None, limit: int = 100
+        self,
+        fence: JobFence,
+        workspace_id: WorkspaceId | None,
+        *,
+        by: str,
+        reason: str | None,
+        limit: int = 100,
+        only_if: RunSelection | None = None,
     ) -> list[AcceptedRun] | None:
         """Requeue the job's next items and record their outcomes in one transaction.
 
+        With `only_if`, a run is skipped if it no longer matches, or has ended again since the job was created.
         Returns None when no items remain. Raises LeaseError `job_lost`.
         """
         ...

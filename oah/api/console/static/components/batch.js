@@ -56,6 +56,16 @@ export const REQUEUE = {
   },
 };
 
+/** Requeue the selected runs of a list, except those whose status has changed or that have left `filter` since. */
+export const requeueListed = (filter = {}) => ({
+  ...REQUEUE,
+  apply(runs, reason, start) {
+    if (start && start !== "repeat") return REQUEUE.apply(runs, reason, start);
+    const status = [...new Set(runs.filter(isFinished).map((run) => run.status))];
+    return post("runs/requeue", { run_ids: idsOf(runs), reason, only_if: { ...filter, status } });
+  },
+});
+
 export const requeueMatching = (filter) => ({
   ...REQUEUE,
   async preview() {

@@ -14,7 +14,7 @@ import {
   Tabs,
   Time,
 } from "../components/basics.js";
-import { BatchButton, REDRIVE, REQUEUE, requeueMatching } from "../components/batch.js";
+import { BatchButton, REDRIVE, requeueListed, requeueMatching } from "../components/batch.js";
 import { ConfirmButton, Dialog, openDialog } from "../components/dialog.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Filters, PagedTable, stateOptions, workspaceFilter } from "../components/table.js";
@@ -69,7 +69,8 @@ function Quarantine({ query }) {
       (({ id }) => html`<${ConfirmButton} label="Dismiss" title="Dismiss this run?"
       text="It leaves quarantine and stays failed." action=${() => post(`runs/${id}/dismiss`)} />`),
   };
-  const actions = html`<${BatchButton} label="Requeue selected" operation=${REQUEUE} selection=${selection} />
+  const actions = html`<${BatchButton} label="Requeue selected" operation=${requeueListed(QUARANTINED)}
+      selection=${selection} />
     <${BatchButton} label="Requeue all" operation=${requeueMatching(QUARANTINED)} rows=${runs.data?.items ?? []} />`;
   return html`<${Loaded} resource=${useApi("recovery")}>${Summary}<//>
     <${Card} title="Quarantined runs" actions=${can("operate") && actions}>
