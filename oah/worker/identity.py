@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import secrets
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,7 +21,7 @@ NAME_SUFFIX_LIMIT = 1_000
 _FOLLOWS_LINKS = "follows-links"
 """Name of the file in which a worker records its PID to show that it is newer than release 0.3.0.
 
-Only such a worker can use a session directory that another worker's sandbox has moved and replaced with a link.
+A worker of 0.9.0 moves no session directory while another worker in its data directory lacks this file.
 """
 
 
@@ -73,19 +72,6 @@ def reserve_name(data_dir: Path, base: str, *, exact: bool) -> Identity:
         code="worker_name_taken",
         hint="stop the other worker, or choose another name with --name",
     )
-
-
-def has_older_worker(data_dir: Path) -> bool:
-    """Return whether a worker of 0.3.0 or earlier is running in this data directory."""
-    for lock in data_dir.glob("workers/*/lock"):
-        pid = _read(lock)
-        if pid.isdecimal() and pid != _read(lock.with_name(_FOLLOWS_LINKS)) and os.path.exists(f"/proc/{pid}"):
-            # The PID may have been reused, so check in /proc/locks that it holds the lock. Trying to take the lock
-            # instead could make a starting worker find its name taken.
-            with contextlib.suppress(OSError):
-                if re.search(rf"FLOCK .* {pid} \w+:\w+:{lock.stat().st_ino} ", _read(Path("/proc/locks"))):
-                    return True
-    return False
 
 
 def _read(path: Path) -> str:

@@ -201,38 +201,6 @@ def test_release_restores_repositories_until_they_are_shared_and_then_harms_none
         assert [turn(private), turn(shared)] == ["xxxxxx", "xxxxxx"]
 
 
-@pytest.mark.parametrize("release", ["0.3.0"], indirect=True)
-def test_session_keeps_its_paths_and_files_beside_the_release_and_after_a_rollback(release, short_tmp):
-    releases = Releases(release)
-    releases.old = False
-    with Fleet(short_tmp / "d", lease_seconds=30, starter=releases, ready_within=180) as fleet:
-        fleet.kill("worker-2", signal.SIGTERM, reap=90)
-        session = fleet.client.create_session("shell")["id"]
-        work, home = fleet.data_dir / "work" / session, fleet.data_dir / "homes/default" / session
-
-        def turn():
-            script = 'for at in . ~ "$TMPDIR"; do printf x >> "$at/turns"; cat "$at/turns"; done; realpath . ~'
-            return fleet.client.execute(script, session=session, timeout=120, check=True)["output"].split()
-
-        assert turn() == [f"{'x' * 3}{work}", str(home)]
-        assert work.is_symlink()
-        fleet.kill("worker-1", signal.SIGKILL, reap=90)
-        eventually(lambda: not any(fleet.data_dir.glob(".session-roots/ses_*")), within=60)
-        releases.old = True
-        fleet.restart("worker-1")
-        assert turn() == [f"{'x' * 6}{work}", str(home)]
-
-        # The release cannot follow the links, so a worker beside it leaves the directories in place.
-        releases.old = False
-        fleet.restart("worker-2")
-        fleet.wait_workers(within=90)
-        fleet.client.cordon("worker-1")
-        assert turn() == [f"{'x' * 9}{work}", str(home)]
-        other = fleet.client.create_session("shell")["id"]
-        fleet.client.execute("true", session=other, timeout=120, check=True)
-        assert not any(path.is_symlink() for path in work.parent.iterdir())
-
-
 @pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
 def test_sleeping_run_keeps_its_approvals_across_an_upgrade_and_a_rollback(release, short_tmp):
     releases = Releases(release)
@@ -483,6 +451,73 @@ def test_runs_that_breakers_hold_complete_after_a_rollback(release, short_tmp):
         fleet.restart("worker-1")
         assert {fleet.client.wait(run, timeout=300)["status"] for run in held} == {"completed"}
         eventually(lambda: not database.query("SELECT id FROM breakers"), description="the breakers to close")
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_worker_that_alone_fails_is_passed_over_across_an_upgrade_and_a_rollback(release, short_tmp):
+    """The program of `worker-1` calls a provider that is unavailable, as if its DNS were broken."""
+
+    def submit(count=6):
+        prompt = json.dumps([["call_provider", str(short_tmp / "reachable")], ["say", "done"]])
+        return [fleet.client.submit(fleet.client.create_session("coder")["id"], prompt)["id"] for _ in range(count)]
+
+    def count_failures(runs):
+        return [fleet.client.wait(run, timeout=300)["status"] for run in runs].count("failed")
+
+    def work_until(statement):
+        """Submit batches until a query has a result. Few of their runs may fail."""
+        runs = []
+
+        def has_result():
+            runs.extend(submit())
+            count_failures(runs)
+            return database.query(statement)
+
+        eventually(has_result, within=240, description=statement)
+        assert count_failures(runs) <= slots + 5
+
+    def replace_all(*, old, meanwhile=lambda: None):
+        """Replace each process, and return the runs that were queued at that time."""
+        fleet.client.pause("all")
+        queued = submit(12)
+        for name in ("worker-1", "worker-2", "controller", "api"):
+            fleet.kill(name, signal.SIGTERM, reap=120)
+        meanwhile()
+        releases.old = old
+        for name in ("api", "controller", "worker-2", "worker-1"):
+            fleet.restart(name)
+        fleet.wait_ready(within=180)
+        fleet.client.resume("all")
+        return queued
+
+    slots = 2
+    outage = short_tmp / "unreachable"
+    outage.write_text("API error: 503")
+    agent = f"{sys.executable} -I -S {acp_agent.__file__}"
+    own = {}
+    for name, command in (("worker-1", f"sed -u s,/reachable,/unreachable, | {agent}"), ("worker-2", agent)):
+        (short_tmp / name).mkdir()
+        (short_tmp / name / "coder").write_text(f"#!/bin/sh\n{command}\n")
+        (short_tmp / name / "coder").chmod(0o755)
+        own[name] = {"OAH_WORKER__PATH": f"{short_tmp / name}:{os.defpath}"}
+    (short_tmp / "d/agents.d").mkdir(parents=True)
+    (short_tmp / "d/agents.d/coder.toml").write_text('name = "coder"\nkind = "acp"\nargv = ["coder"]\n')
+    env = {"OAH_BREAKER_SECONDS": "1800", "OAH_WORKER__ISOLATION": "off"}
+    releases = Releases(release)
+    with Fleet(
+        short_tmp / "d", slots=slots, lease_seconds=30, env=env, own=own, starter=releases, ready_within=180
+    ) as fleet:
+        database = RawDatabase(fleet.plan.env["OAH_DATABASE_URL"])
+        work_until("SELECT 1 FROM run_attempts WHERE outcome = 'released' AND worker_id LIKE 'worker-1.%'")
+
+        assert count_failures(replace_all(old=False)) <= slots + 5
+        own_breaker = "SELECT id FROM breakers WHERE next_trial_at AND json_extract(circuit, '$.worker_id') IS NOT NULL"
+        work_until(own_breaker)
+
+        assert count_failures(replace_all(old=True, meanwhile=outage.unlink)) == 0
+        assert not [each for each in fleet.client.problems() if "circuit breaker" in each["summary"]]
+        database.query("UPDATE breakers SET failed_at = failed_at - 900000000")
+        eventually(lambda: not database.query("SELECT id FROM breakers"), description="the breakers to expire")
 
 
 @pytest.mark.parametrize("release", ["0.5.0"], indirect=True)

@@ -23,7 +23,6 @@ from oah.ports.sandbox import Mechanism
 from oah.runtime.credentials import credentials_path
 from oah.runtime.project_data import projects_directory
 from oah.settings import Settings
-from oah.worker.identity import has_older_worker
 
 _log = logging.getLogger("oah.bootstrap.sandbox")  # Log filters may use this released name.
 
@@ -55,7 +54,7 @@ def build_sandbox(settings: Settings, granted: Callable[[], Sequence[Path]] = tu
         uid=section.agent_uid,
         gid=section.agent_gid,
         data=os.path.realpath(data),
-        may_move=lambda: section.cross_mount_links and not has_older_worker(data),
+        may_move=section.cross_mount_links,
         granted=granted,
     )
 

@@ -138,6 +138,26 @@ def test_restored_database_prunes_the_work_since_its_backup(live):
     assert restored.pruned() == lost
 
 
+def test_prune_spares_the_work_that_the_database_gets_back_during_the_question(live, monkeypatch):
+    def restore_again(*_, **__):
+        with (
+            contextlib.closing(sqlite3.connect(live.path)) as old,
+            contextlib.closing(sqlite3.connect(restored.path)) as new,
+        ):
+            old.backup(new)
+        return True
+
+    live.start()
+    restored = live.copy()
+    lost = live.work()
+    restored.run("db hold")
+    restored.lead()
+    monkeypatch.setattr("click.confirm", restore_again)
+    result = restored.run("blobs prune")
+    assert (result.exit_code, "would go" in result.stderr) == (0, True), result.output
+    assert lost <= set(live.blobs.keys())
+
+
 def test_write_after_a_restore_shows_that_the_original_still_runs(live):
     live.work()
     restored = live.copy()

@@ -34,7 +34,7 @@ class KernelSandbox:
     `homes` and `work` are the resolved roots of the sessions' directories.
 
     `project` is a directory whose hidden paths the mechanism cannot hide from sessions that work in it. `data` is the
-    resolved data directory, and `may_move` returns whether sessions' directories may now be moved within it.
+    resolved data directory, and `may_move` says whether sessions' directories may be moved within it.
     `granted` returns the repositories that the worker's current callers have named, which sessions may write to.
     """
 
@@ -46,7 +46,7 @@ class KernelSandbox:
     uid: int | None = None
     gid: int | None = None
     data: str = ""
-    may_move: Callable[[], bool] = lambda: False
+    may_move: bool = False
     granted: Callable[[], Sequence[Path]] = tuple
 
     @property
@@ -118,7 +118,7 @@ class KernelSandbox:
         rules = single_out(confinement.rules, data)
         exceptions = list_exceptions(rules, data) if self.mechanism != "Landlock" else []
         movable = all(path in exceptions and session_roots.is_movable(data, path) for path in paths)
-        if not (movable and self.may_move()):
+        if not (movable and self.may_move):
             yield confinement
             return
         release = None

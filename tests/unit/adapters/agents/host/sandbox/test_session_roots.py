@@ -133,7 +133,7 @@ from oah.core.policy.isolation.sandbox import PathPolicy
 
 data, *own = map(Path, sys.argv[1:])
 policy = PathPolicy(hidden=(str(data),))
-sandbox = KernelSandbox(mechanism="user namespaces", policy=policy, data=str(data), may_move=lambda: True)
+sandbox = KernelSandbox(mechanism="user namespaces", policy=policy, data=str(data), may_move=True)
 started = threading.Event()
 
 def attempt():
@@ -154,9 +154,7 @@ def test_directories_move_back_when_the_worker_exits_during_an_attempt(disk):
 def build_sandbox(disk, **options):
     policy = PathPolicy(hidden=(str(disk.data),))
     places = {"homes": (disk.data / "homes",), "work": (disk.data / "work",), "data": str(disk.data)}
-    return KernelSandbox(
-        **{"mechanism": "user namespaces", "policy": policy, "may_move": lambda: True, **places, **options}
-    )
+    return KernelSandbox(**{"mechanism": "user namespaces", "policy": policy, "may_move": True, **places, **options})
 
 
 def test_another_workspace_cannot_name_a_gathered_directory_as_its_cwd(disk):
@@ -169,7 +167,7 @@ def test_another_workspace_cannot_name_a_gathered_directory_as_its_cwd(disk):
     pin.release()
 
 
-@pytest.mark.parametrize("options", [{"may_move": lambda: False}, {"mechanism": "Landlock"}, {"policy": PathPolicy()}])
+@pytest.mark.parametrize("options", [{"may_move": False}, {"mechanism": "Landlock"}, {"policy": PathPolicy()}])
 def test_directories_stay_where_one_mount_is_unwanted_or_unnecessary(disk, options):
     sandbox = build_sandbox(disk, **options)
     with sandbox.on_one_mount(sandbox.confinement(disk.directories), SESSION, disk.directories) as confinement:
