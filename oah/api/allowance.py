@@ -15,7 +15,7 @@ from weakref import WeakValueDictionary
 from starlette.concurrency import run_in_threadpool
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.policy.access.allowance import COSTS, Capacity, Hold, Resource, Verdict, decide
+from oah.core.policy.access.allowance import COSTS, Capacity, HeldRequest, Resource, Verdict, decide
 from oah.errors import AtCapacity, OahError, OverAllowance
 from oah.ports.telemetry import Telemetry
 
@@ -53,14 +53,14 @@ class Allowance:
         self._lock = threading.Lock()
         self._totals: Counter[Resource] = Counter()
         self._held: dict[WorkspaceId | None, Counter[Resource]] = defaultdict(Counter)
-        self._requests: Counter[Hold] = Counter()
+        self._requests: Counter[HeldRequest] = Counter()
         self._polls: WeakValueDictionary[WorkspaceId | None, asyncio.Semaphore] = WeakValueDictionary()
         self._lists: WeakValueDictionary[WorkspaceId | None, asyncio.Semaphore] = WeakValueDictionary()
-        for kind in Hold:
+        for kind in HeldRequest:
             telemetry.gauge("oah_held_requests", 0, kind=kind.value)
 
     @contextmanager
-    def hold(self, holder: Holder, kind: Hold) -> Iterator[None]:
+    def hold(self, holder: Holder, kind: HeldRequest) -> Iterator[None]:
         """Count a request for the duration of the block.
 
         Raises `OverAllowance` if the workspace is over its share, or `AtCapacity` if others have filled the process.
@@ -86,7 +86,7 @@ class Allowance:
         """Return the semaphore that limits a workspace's concurrent list requests. Use only from the event loop."""
         return self._lists.setdefault(holder.workspace_id, asyncio.Semaphore(LISTS_PER_WORKSPACE))
 
-    def _admit(self, holder: Holder, kind: Hold) -> None:
+    def _admit(self, holder: Holder, kind: HeldRequest) -> None:
         held = self._held.get(holder.workspace_id, Counter())
         for resource, cost in COSTS[kind].items():
             verdict = decide(self._capacities[resource], cost=cost, own=held[resource], total=self._totals[resource])
@@ -94,7 +94,7 @@ class Allowance:
                 self._telemetry.count("oah_held_requests_refused_total", kind=kind.value, resource=resource.value)
                 raise _build_refusal(holder, resource, verdict)
 
-    def _charge(self, holder: Holder, kind: Hold, sign: int) -> None:
+    def _charge(self, holder: Holder, kind: HeldRequest, sign: int) -> None:
         held = self._held[holder.workspace_id]
         for resource, cost in COSTS[kind].items():
             held[resource] += sign * cost

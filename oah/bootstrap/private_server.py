@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from oah.bootstrap.api import build_api_service
 from oah.bootstrap.resources import open_resources
-from oah.core.model.fleet.duty import Duty
+from oah.core.model.fleet.served_work import ServedWork
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import OahError, Unavailable
 from oah.runtime.gc_tuning import freeze_gc, pause_gc
@@ -38,7 +38,7 @@ class EmbeddedServer:
         self._api = ComponentGroup([server, self._gate], clock=self._resources.clock)
         self._failure: OahError | None = None
         self._worker: ComponentGroup | None = None
-        self._assign: Callable[[Duty], None] = lambda duty: None
+        self._assign: Callable[[ServedWork], None] = lambda work: None
 
     def start(self) -> None:
         """Start the API and the controller, and wait until they are ready. Raises OahError."""
@@ -74,11 +74,11 @@ class EmbeddedServer:
         self._worker = ComponentGroup(worker.components, clock=self._resources.clock)
         self._worker.start()
 
-    def assign(self, duty: Duty) -> None:
-        """Make the worker serve the pools in `duty`, starting it if necessary. Raises OahError if it cannot start."""
-        if duty.pools:
+    def assign(self, work: ServedWork) -> None:
+        """Make the worker serve the pools in `work`, starting it if necessary. Raises OahError if it cannot start."""
+        if work.pools:
             self.start_worker()
-        self._assign(duty)
+        self._assign(work)
 
     def wait_ready(self) -> None:
         """Wait until the started worker accepts runs. Raises Unavailable."""

@@ -13,7 +13,7 @@ from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.sessions.agent_path import agent_path
 from oah.bootstrap.worker import build_worker, find_unusable_profiles
 from oah.core.dialogue.profiles import PROFILES_DIR
-from oah.core.model.fleet.duty import Duty
+from oah.core.model.fleet.served_work import ServedWork
 from oah.core.parsing.git_url import URL_SCHEMES
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.runtime.component import Component
@@ -60,12 +60,12 @@ class SessionWorker:
         collector = Loop("gc", collect_garbage, interval=timedelta(minutes=1), clock=resources.clock)
         self.components: tuple[Component, ...] = (collector, endpoint.component, self._worker)
 
-    def assign(self, duty: Duty) -> None:
+    def assign(self, work: ServedWork) -> None:
         """Serve these pools from now on, and release the sessions of all others."""
         profiles = [name for name in self._settings.worker.profiles or self._catalogue if name in self._catalogue]
-        settings = _change_worker(self._settings, path=agent_path(self._settings, *duty.paths))
-        withdrawn = find_unusable_profiles(settings, self._catalogue, profiles) if duty.pools else {}
-        self._pools.replace(duty, profiles, withdrawn)
+        settings = _change_worker(self._settings, path=agent_path(self._settings, *work.paths))
+        withdrawn = find_unusable_profiles(settings, self._catalogue, profiles) if work.pools else {}
+        self._pools.replace(work, profiles, withdrawn)
         self._worker.follow_pools()
 
 

@@ -15,7 +15,7 @@ import click
 from oah.cli.commands.serve import ServeCommand
 from oah.cli.server_access.connection import load_settings
 from oah.cli.supervisor.control import request_caller_keys
-from oah.core.model.fleet.duty import Duty
+from oah.core.model.fleet.served_work import ServedWork
 from oah.runtime.gc_tuning import pause_gc
 
 
@@ -48,11 +48,11 @@ def session_worker_run(ctx: click.Context, /, name: str, lifeline: int) -> None:
         ctx.exit(run_process(resources, group, grace=resolve_shutdown_grace(settings.worker.drain_then, grace)))
 
 
-def _follow(lifeline: int, assign: Callable[[Duty], None]) -> None:
+def _follow(lifeline: int, assign: Callable[[ServedWork], None]) -> None:
     try:
         with os.fdopen(lifeline, "rb") as pipe:
             for line in pipe:
-                assign(Duty(**json.loads(line)))
+                assign(ServedWork(**json.loads(line)))
     finally:
         _stop()
 

@@ -41,7 +41,7 @@ class Forward:
 
 
 @dataclass(frozen=True, slots=True)
-class Hold:
+class Postpone:
     """Delay the request, and call `Ticket.admit` again after `wait`."""
 
     wait: timedelta
@@ -66,7 +66,7 @@ class Ticket(Protocol):
     def is_model(self) -> bool:
         """Whether the request has the key of the agent's model provider."""
 
-    def admit(self, model: str) -> Forward | Hold | Refuse:
+    def admit(self, model: str) -> Forward | Postpone | Refuse:
         """Decide what happens to the request now. Called before each time that it is sent."""
 
     def hold_key(self, wait: timedelta, message: str) -> None:

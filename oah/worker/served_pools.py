@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.fleet.duty import Duty
+from oah.core.model.fleet.served_work import ServedWork
 
 
 class ServedPools:
@@ -27,12 +27,12 @@ class ServedPools:
         self.withdrawn: Mapping[str, str] = {}
         self._repositories: tuple[Path, ...] = ()
 
-    def replace(self, duty: Duty, profiles: Sequence[str], withdrawn: Mapping[str, str]) -> None:
-        """Switch to the pools that the supervisor assigns in `duty`, with all `profiles` that are not `withdrawn`."""
-        self._repositories = tuple(map(Path, duty.repositories))
-        self.names = tuple(duty.pools)
+    def replace(self, work: ServedWork, profiles: Sequence[str], withdrawn: Mapping[str, str]) -> None:
+        """Switch to the pools that the supervisor assigns in `work`, with all `profiles` that are not `withdrawn`."""
+        self._repositories = tuple(map(Path, work.repositories))
+        self.names = tuple(work.pools)
         self.withdrawn = withdrawn
-        self.lanes = tuple(Lane(pool, name) for pool in duty.pools for name in profiles if name not in withdrawn)
+        self.lanes = tuple(Lane(pool, name) for pool in work.pools for name in profiles if name not in withdrawn)
 
     def list_repositories(self) -> Sequence[Path]:
         """Return the repositories of which the pools' sessions may have worktrees."""

@@ -10,19 +10,19 @@ from oah.api.all_routes import ROUTERS
 from oah.api.console import sign_in, site
 from oah.api.dependencies.holds import Holds
 from oah.api.routes.forges import watches
-from oah.core.policy.access.allowance import Hold
+from oah.core.policy.access.allowance import HeldRequest
 
 HELD = {
-    Hold.STREAM: "stream_session_events stream_run_events",
-    Hold.WAIT: "get_run serve_mcp",
-    Hold.SUBSCRIPTION: "subscribe_to_mailbox receive_messages",
-    Hold.TERMINAL: "run_terminal session_terminal get_run_screen get_session_screen",
-    Hold.DOWNLOAD: "get_run_output get_run_transcript download_session_file",
-    Hold.WORKER_CALL: """
+    HeldRequest.STREAM: "stream_session_events stream_run_events",
+    HeldRequest.WAIT: "get_run serve_mcp",
+    HeldRequest.SUBSCRIPTION: "subscribe_to_mailbox receive_messages",
+    HeldRequest.TERMINAL: "run_terminal session_terminal get_run_screen get_session_screen",
+    HeldRequest.DOWNLOAD: "get_run_output get_run_transcript download_session_file",
+    HeldRequest.WORKER_CALL: """
         list_session_files download_session_file upload_session_file
         submit_run submit_keyed_run send_input send_session_message
     """,
-    Hold.FORGE_CALL: "watch_repository try_review start_change publish_change close_change refresh_change",
+    HeldRequest.FORGE_CALL: "watch_repository try_review start_change publish_change close_change refresh_change",
 }
 WITHOUT_WORKSPACE = "start_sign_in start_terminal_sign_in finish_sign_in"
 """These wait for the identity provider, whose adapter limits its own calls."""
@@ -86,8 +86,8 @@ def list_dependencies(dependant):
 def find_holds(route):
     names = list_names(route.endpoint)
     kinds = {each.kind for each in list_dependencies(route.dependant) if isinstance(each, Holds)}
-    kinds |= {kind for kind in Hold if {"allowance", "hold", kind.name} <= names}
-    return kinds | ({Hold.WORKER_CALL} if "hold_thread" in names else set())
+    kinds |= {kind for kind in HeldRequest if {"allowance", "hold", kind.name} <= names}
+    return kinds | ({HeldRequest.WORKER_CALL} if "hold_thread" in names else set())
 
 
 def test_every_route_is_classified():
@@ -95,7 +95,7 @@ def test_every_route_is_classified():
     assert ROUTES.keys() == set(classified), "add a new route to PROMPT, or to HELD if it waits or streams"
 
 
-@pytest.mark.parametrize("kind", Hold)
+@pytest.mark.parametrize("kind", HeldRequest)
 def test_held_routes_use_the_allowance(kind):
     assert {name for name, route in ROUTES.items() if kind in find_holds(route)} == set(HELD[kind].split())
 

@@ -18,7 +18,7 @@ from oah.core.model.fleet.problem import ProblemKind
 from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.runs.error_owners import Owner, list_codes
 from oah.core.model.runs.question import DialogKind
-from oah.core.policy.access.allowance import Hold, Resource
+from oah.core.policy.access.allowance import HeldRequest, Resource
 from oah.core.policy.maintenance.retention import RetentionKind, StorageKind
 from oah.core.policy.monitoring.totals import WAIT_BOUNDS, RunOutcome
 from oah.core.policy.monitoring.wait_reasons import WaitCode
@@ -460,11 +460,13 @@ _EXTERNAL_IO = (
         _LATENCY_BUCKETS,
         route=None,
     ),
-    gauge("oah_held_requests", "Requests that count against the workspaces' allowance", kind=of(*map(str, Hold))),
+    gauge(
+        "oah_held_requests", "Requests that count against the workspaces' allowance", kind=of(*map(str, HeldRequest))
+    ),
     counter(
         "oah_held_requests_refused_total",
         "Held requests that were refused, by the resource that ran short",
-        kind=of(*map(str, Hold)),
+        kind=of(*map(str, HeldRequest)),
         resource=of(*map(str, Resource)),
     ),
     gauge("oah_streams_open", "Open event streams"),

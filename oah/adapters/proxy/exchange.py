@@ -28,7 +28,7 @@ from oah.core.model.providers.provider_error import ProviderError, ProviderFailu
 from oah.core.model.providers.usage import Usage
 from oah.core.policy.providers.dummy_keys import is_ordinary_text
 from oah.core.policy.providers.waits import choose_wait
-from oah.ports.proxy import Forward, Hold, Refuse, Ticket
+from oah.ports.proxy import Forward, Postpone, Refuse, Ticket
 
 MAX_REQUEST_BYTES = 64 * 1024 * 1024
 _SPOOL_BYTES = 256 * 1024
@@ -95,7 +95,7 @@ class Exchange:
             decision = await asyncio.wrap_future(self._upstream.threads.submit(self._ticket.admit, self._model))
             if isinstance(decision, Refuse):
                 return await self._agent.refuse(decision)
-            if isinstance(decision, Hold):
+            if isinstance(decision, Postpone):
                 wait: timedelta | None = decision.wait
             else:
                 wait = await (self._try_repeatable if decision.idempotency_key else self._try_forward)(decision)

@@ -13,7 +13,7 @@ from starlette.requests import HTTPConnection
 from oah.api.allowance import Holder
 from oah.api.auth import Principal
 from oah.api.state import ApiState
-from oah.core.policy.access.allowance import Hold
+from oah.core.policy.access.allowance import HeldRequest
 
 _OLD_SDK = "oah-client"
 """The user agent of the SDK before 0.9.0. Later ones add their version."""
@@ -36,7 +36,7 @@ async def find_holder(connection: HTTPConnection) -> Holder:
 def hold_thread(request: Request) -> AbstractContextManager[None]:
     """Count the part of a request in which its thread waits for a worker. Raises like `Allowance.hold`."""
     state: ApiState = request.app.state.oah
-    return state.allowance.hold(_identify(request), Hold.WORKER_CALL)
+    return state.allowance.hold(_identify(request), HeldRequest.WORKER_CALL)
 
 
 async def _await_list_turn(request: Request) -> AsyncIterator[None]:
@@ -50,7 +50,7 @@ async def _await_list_turn(request: Request) -> AsyncIterator[None]:
 class Holds:
     """A FastAPI dependency that counts a request against its workspace's limit on held requests, until it ends."""
 
-    def __init__(self, kind: Hold) -> None:
+    def __init__(self, kind: HeldRequest) -> None:
         self.kind = kind
 
     async def __call__(self, request: Request) -> AsyncIterator[None]:
@@ -59,11 +59,11 @@ class Holds:
             yield
 
 
-HeldStream = Annotated[None, Depends(Holds(Hold.STREAM))]
-HeldSubscription = Annotated[None, Depends(Holds(Hold.SUBSCRIPTION))]
-HeldScreen = Annotated[None, Depends(Holds(Hold.TERMINAL))]
-HeldDownload = Annotated[None, Depends(Holds(Hold.DOWNLOAD))]
+HeldStream = Annotated[None, Depends(Holds(HeldRequest.STREAM))]
+HeldSubscription = Annotated[None, Depends(Holds(HeldRequest.SUBSCRIPTION))]
+HeldScreen = Annotated[None, Depends(Holds(HeldRequest.TERMINAL))]
+HeldDownload = Annotated[None, Depends(Holds(HeldRequest.DOWNLOAD))]
 # A thread is free again before the response is sent.
-HeldWorkerCall = Annotated[None, Depends(Holds(Hold.WORKER_CALL), scope="function")]
-HeldForgeCall = Annotated[None, Depends(Holds(Hold.FORGE_CALL), scope="function")]
+HeldWorkerCall = Annotated[None, Depends(Holds(HeldRequest.WORKER_CALL), scope="function")]
+HeldForgeCall = Annotated[None, Depends(Holds(HeldRequest.FORGE_CALL), scope="function")]
 ListTurn = Annotated[None, Depends(_await_list_turn, scope="function")]

@@ -21,7 +21,7 @@ from oah.cli.supervisor.caller_key_cache import CallerKeyCache
 from oah.cli.supervisor.control import Handover, read_token, request_caller_keys
 from oah.cli.supervisor.local_api import LocalApi
 from oah.cli.supervisor.stack import EXEC_LOCK_FILE
-from oah.core.model.fleet.duty import Duty
+from oah.core.model.fleet.served_work import ServedWork
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.sessions import supervision
 from oah.core.policy.sessions.supervision import Demand, Ending, Exit, Forever, Lifetime, WhileUsed, WithCommand
@@ -38,7 +38,7 @@ _POLL_SECONDS = 1.0
 class WorkerHost(Protocol):
     """Runs the session worker, in this process or in another."""
 
-    def assign(self, duty: Duty) -> None:
+    def assign(self, work: ServedWork) -> None:
         """Serve exactly these pools from now on. Raises OahError if the worker cannot start."""
 
     def wait_ready(self) -> None:
@@ -112,7 +112,7 @@ class Supervisor:
         self._needed: frozenset[str] = frozenset()
         self._needed_at: dict[str, float] = {}
         self._used_at = clock()
-        self._duty = Duty()
+        self._work = ServedWork()
 
     @property
     def stays(self) -> bool:
@@ -132,7 +132,7 @@ class Supervisor:
     def list_pools(self) -> list[str] | None:
         """Return the pools that have a worker, or None if every pool with work gets one."""
         with self._lock:
-            return None if supervision.serves_all(self._lifetime) else sorted(self._duty.pools)
+            return None if supervision.serves_all(self._lifetime) else sorted(self._work.pools)
 
     # --- requests of commands ---
 
@@ -152,7 +152,7 @@ class Supervisor:
         with self._lock:
             self._track(session).followers.add(visit)
             self._step(refresh=True)  # A program may have been installed since the last command.
-            is_served = session["pool"] in self._duty.pools
+            is_served = session["pool"] in self._work.pools
         if is_served:
             self._worker.wait_ready()
 
@@ -320,21 +320,21 @@ class Supervisor:
             self._used_at = now
         served = {name: each for name, each in self._sessions.items() if each.pool in pools}
         self._sessions = served | {name: each for name, each in self._sessions.items() if each.is_wanted}
-        duty = Duty(
+        work = ServedWork(
             pools=tuple(pools),
             paths=tuple(sorted(set(map(self._key_cache.get_path, served)))),
             repositories=tuple(sorted({path for each in served.values() for path in each.repositories})),
         )
-        if refresh or duty != self._duty:
-            self._assign(duty)
+        if refresh or work != self._work:
+            self._assign(work)
 
-    def _assign(self, duty: Duty) -> None:
+    def _assign(self, work: ServedWork) -> None:
         try:
-            self._worker.assign(duty)
+            self._worker.assign(work)
         except OahError:
             self._ending = Ending.STOPPED
             raise
-        self._duty = duty
+        self._work = work
 
     def _read_demand(self, now: float) -> Demand:
         sessions = self._sessions.values()
@@ -347,7 +347,7 @@ class Supervisor:
             busy=set(self._busy),
             recorded={each.pool for each in sessions if each.is_adoptable},
             staffed={pool for pool, load in self._busy.items() if load["workers"]},
-            served=set(self._duty.pools),
+            served=set(self._work.pools),
             unused={pool: timedelta(seconds=now - at) for pool, at in self._needed_at.items()},
         )
 

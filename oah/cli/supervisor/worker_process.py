@@ -15,7 +15,7 @@ from typing import IO
 
 from oah.cli.supervisor.process import ChildSpec, LineSink, ProcessStarter, SupervisedProcess, spawn_child
 from oah.cli.supervisor.stack import StackPlan, describe_exit
-from oah.core.model.fleet.duty import Duty
+from oah.core.model.fleet.served_work import ServedWork
 from oah.errors import Unavailable
 from oah.files import locks
 from oah.worker.identity import is_ready
@@ -36,7 +36,7 @@ class _Child:
 class WorkerProcess:
     """Runs the session worker in a child process. A thread-safe implementation of `WorkerHost`.
 
-    The child reads each `Duty`, which names the pools to serve, from a pipe.
+    The child reads each `ServedWork`, which names the pools to serve, from a pipe.
     """
 
     def __init__(
@@ -52,16 +52,16 @@ class WorkerProcess:
         self._clock = clock
         self._starter = starter
         self._lock = threading.RLock()
-        self._duty = Duty()
+        self._work = ServedWork()
         self._active: _Child | None = None
         self._stopping: list[_Child] = []
         self._started_at = 0.0
         self._closed = False
 
-    def assign(self, duty: Duty) -> None:
+    def assign(self, work: ServedWork) -> None:
         with self._lock:
-            self._duty = duty
-            if self._closed or not duty.pools:
+            self._work = work
+            if self._closed or not work.pools:
                 self._retire()
                 return
             if self._active is None:
@@ -72,7 +72,7 @@ class WorkerProcess:
             if not self._active.process.running:
                 self._started_at = self._clock()
                 self._active.process.start()
-            self._active.process.send(json.dumps(asdict(duty)).encode() + b"\n")
+            self._active.process.send(json.dumps(asdict(work)).encode() + b"\n")
 
     def wait_ready(self) -> None:
         if (child := self._active) is None:
@@ -93,7 +93,7 @@ class WorkerProcess:
             has_died = self._active is not None and not self._active.process.running
             if has_died and self._clock() - self._started_at > _RESTART_SECONDS:
                 with suppress(OSError):
-                    self.assign(self._duty)
+                    self.assign(self._work)
             self._forget_stopped()
 
     def terminate(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from oah.core.model.repositories.branches import Branches
-from oah.core.model.repositories.repository import GitRepository, Hold
+from oah.core.model.repositories.repository import GitRepository, HeldCommit
 from oah.core.parsing.text import reveal_controls
 from oah.core.policy.repositories import sensitive_files as policy
 from oah.core.policy.repositories.publishing import name_files
@@ -58,7 +58,7 @@ class SensitiveChanges:
             head, paths, base=base, replaces=branches.remote, limit=limit + _MASK_MARGIN_BYTES
         )
         patch = reveal_controls(tools.hide(data.decode(errors="replace")))
-        hold = Hold(
+        hold = HeldCommit(
             commit=head,
             files=name_files([tools.hide(each) for each in paths]),
             patch=patch[:limit],

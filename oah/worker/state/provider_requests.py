@@ -25,7 +25,7 @@ from oah.errors import AgentError, OahError, Unavailable
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.clock import Clock
 from oah.ports.outcome_spool import OutcomeSpool
-from oah.ports.proxy import Forward, Hold, Refuse
+from oah.ports.proxy import Forward, Postpone, Refuse
 from oah.ports.secrets import Secrets
 from oah.ports.store.runs.results import UsageStore
 from oah.ports.store.types import RunFence
@@ -264,7 +264,7 @@ class ProviderRequests:
                 totals[model] = totals.get(model, UNKNOWN_USAGE) + usage
         return dict(sorted(totals.items()))
 
-    def admit(self, request: Request, *, own_wait: timedelta) -> Forward | Hold | Refuse:
+    def admit(self, request: Request, *, own_wait: timedelta) -> Forward | Postpone | Refuse:
         """Decide whether to forward, delay or refuse a request.
 
         This checks the usage limits, reads the current keys and looks in SQL for a rate limit on them. `own_wait` is
@@ -282,13 +282,13 @@ class ProviderRequests:
             self._show_wait(request, wait)
         except Unavailable:
             if self._limited:
-                return Hold(timedelta(seconds=1))
+                return Postpone(timedelta(seconds=1))
         except OahError as error:
             self._stop = self._stop or (RunError(error.code, error.message), self._clock.monotonic())
             return Refuse(401, "authentication_error", error.message)
         if wait > timedelta(0):
             self._held_until = self._clock.monotonic() + (min(wait, _POLL) + _POLL).total_seconds()
-            return Hold(min(wait, _POLL))
+            return Postpone(min(wait, _POLL))
         return Forward(request.origin, {name: route.key for name, route in request.routes.items()})
 
     def hold_key(self, request: Request, wait: timedelta) -> float:
@@ -359,7 +359,7 @@ class Request:
         parts = sorted({f"{route.origin} {route.key}" for route in self.routes.values()})
         return hashlib.sha256("\n".join(filter(None, (*parts, self.model))).encode(errors="replace")).hexdigest()[:16]
 
-    def admit(self, model: str) -> Forward | Hold | Refuse:
+    def admit(self, model: str) -> Forward | Postpone | Refuse:
         self.model = model
         digest, until = self._held or ("", 0.0)
         wait = self._requests.time_until(until) if digest == self.digest else timedelta(0)

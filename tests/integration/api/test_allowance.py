@@ -14,7 +14,7 @@ from oah.api.allowance import LISTS_PER_WORKSPACE
 from oah.client.patience import OUTAGE_SECONDS
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import SessionId
-from oah.core.policy.access.allowance import REQUEST_THREADS, Hold
+from oah.core.policy.access.allowance import REQUEST_THREADS, HeldRequest
 from oah.errors import LimitReached
 from tests.support import eventually
 from tests.support.harnesses.api import deploy, fill_allowance
@@ -48,7 +48,7 @@ def api(sqlite_url, tmp_path):
 def full(api):
     """Use up the default workspace's share. Closing the stack frees it."""
     with ExitStack() as stack:
-        fill_allowance(stack, api, Hold.STREAM, workspace_id=DEFAULT_WORKSPACE)
+        fill_allowance(stack, api, HeldRequest.STREAM, workspace_id=DEFAULT_WORKSPACE)
         yield stack
 
 
@@ -110,7 +110,7 @@ def test_workspace_that_holds_nothing_gets_503_from_a_full_process(api):
     session = api.client("runner").create_session("shell")["id"]
     with ExitStack() as stack, api.http("runner") as http:
         for number in range(4):
-            fill_allowance(stack, api, Hold.STREAM, workspace_id=f"other-{number}")
+            fill_allowance(stack, api, HeldRequest.STREAM, workspace_id=f"other-{number}")
         assert http.get(f"/v1/sessions/{session}/events").status_code == 503
 
 

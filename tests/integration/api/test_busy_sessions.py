@@ -11,7 +11,7 @@ import pytest
 
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.runs.run import StopReason
-from oah.core.policy.access.allowance import Hold
+from oah.core.policy.access.allowance import HeldRequest
 from oah.errors import Conflict, InvalidRequest, PayloadTooLarge
 from oah.ports.store.fleet.commands import CommandKind, InputDelivery
 from oah.services.runs import steer
@@ -184,7 +184,7 @@ def test_steer_concurrency_limit_does_not_block_submits(apis: Deployment) -> Non
     client.submit(of, "x")
     apis.start(of)
     with ExitStack() as others, apis.http() as http:
-        fill_allowance(others, apis, Hold.WORKER_CALL, workspace_id=None)
+        fill_allowance(others, apis, HeldRequest.WORKER_CALL, workspace_id=None)
         answer = http.post(f"/v1/sessions/{of}/runs", json={"input": "one more", "on_busy": "steer"})
         assert (answer.status_code, answer.headers["retry-after"]) == (429, "2")
         assert http.post(f"/v1/sessions/{of}/runs", json={"input": "a run"}).status_code == 202

@@ -14,7 +14,7 @@ import pytest
 from oah.core.model.ids import RunId, WorkerId
 from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.model.runs.run import RunStatus
-from oah.core.policy.access.allowance import Hold
+from oah.core.policy.access.allowance import HeldRequest
 from oah.ports.store.fleet.commands import CommandKind, InputDelivery
 from oah.ports.store.protocol import RunFence, StartedRun
 from oah.ports.store.runs.questions import NewQuestion
@@ -272,7 +272,7 @@ def test_concurrent_inputs_are_limited(api: Deployment, agent: Agent) -> None:
     agent.say("wait", reason="may I?")
     with ExitStack() as others:
         for workspace_id in (None, "default"):
-            fill_allowance(others, api, Hold.WORKER_CALL, workspace_id=workspace_id)
+            fill_allowance(others, api, HeldRequest.WORKER_CALL, workspace_id=workspace_id)
         answer = send_input(api, agent)
     assert (answer.status_code, answer.headers["retry-after"]) == (429, "2")
     assert api.store.commands.take_commands(WorkerId(WORKER)) == []

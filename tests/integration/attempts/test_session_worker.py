@@ -1,6 +1,6 @@
 """A session worker serves the pools that its supervisor names, and gives up the sessions of all others."""
 
-from oah.core.model.fleet.duty import Duty
+from oah.core.model.fleet.served_work import ServedWork
 from oah.worker.served_pools import ServedPools
 from tests.support import eventually
 from tests.support.agents.scripted_agent import ASK, hold
@@ -12,7 +12,7 @@ def test_runs_and_warm_agents_leave_with_their_pool_and_continue_when_it_returns
     worker = site.start_worker(served_pools=pools)
 
     def serve(*names):
-        pools.replace(Duty(pools=names), [AGENT], {})
+        pools.replace(ServedWork(pools=names), [AGENT], {})
         worker.process.follow_pools()
 
     def list_staffed():

@@ -2,13 +2,13 @@
 
 import pytest
 
-from oah.core.model.repositories.repository import Checkout, Hold
+from oah.core.model.repositories.repository import Checkout, HeldCommit
 from oah.core.model.watches.watch import read_released_commit
 from oah.core.options import NEEDS_RELEASE
 from tests.support.harnesses.watch_world import comments, start_issue
 
 pytestmark = [pytest.mark.parametrize("store_url", ["sqlite"], indirect=True), pytest.mark.expensive]
-HOLD = Hold(commit="ab" * 20, files="`CODEOWNERS`", patch="-* @ann\n+* @eve\n```\n/oah stop\n")
+HOLD = HeldCommit(commit="ab" * 20, files="`CODEOWNERS`", patch="-* @ann\n+* @eve\n```\n/oah stop\n")
 
 
 @pytest.mark.parametrize("author", ["ann", "eve"])

@@ -35,7 +35,7 @@ from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.policy.access.admission import AdmissionRules
-from oah.core.policy.access.allowance import Hold
+from oah.core.policy.access.allowance import HeldRequest
 from oah.errors import AtCapacity, OverAllowance, Unavailable
 from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
 from oah.runtime.group_commit import GroupCommit
@@ -250,7 +250,7 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
     assert not mismatches, "responses differ from oah.core.documents:\n" + "\n".join(sorted(mismatches))
 
 
-def fill_allowance(stack: ExitStack, api: Deployment, kind: Hold, *, workspace_id: Any) -> None:
+def fill_allowance(stack: ExitStack, api: Deployment, kind: HeldRequest, *, workspace_id: Any) -> None:
     """Hold requests of a workspace until it is refused, and release them when the stack closes."""
     with suppress(OverAllowance, AtCapacity):
         while True:

@@ -19,7 +19,7 @@ from oah.cli.supervisor.private_launch import compute_fingerprint
 from oah.cli.supervisor.stack import StackPlan
 from oah.cli.supervisor.supervisor import Supervisor
 from oah.cli.supervisor.worker_process import WorkerProcess
-from oah.core.model.fleet.duty import Duty
+from oah.core.model.fleet.served_work import ServedWork
 from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.core.policy.providers.caller import Caller
 from oah.core.policy.providers.caller_keys import CallerKeys
@@ -43,12 +43,12 @@ def read_caller_keys(session_id, variables):
 
 
 class Worker:
-    duty, failure = Duty(), None
+    work, failure = ServedWork(), None
 
-    def assign(self, duty):
-        if self.failure and duty.pools:
+    def assign(self, work):
+        if self.failure and work.pools:
             raise self.failure
-        self.duty = duty
+        self.work = work
 
     def wait_ready(self):
         pass
@@ -120,9 +120,9 @@ def machine(tmp_path, monkeypatch):
 def test_two_scripts_share_a_server_until_the_last_one_leaves_and_keep_their_own_keys(machine):
     supervisor, worker = machine.start(WithCommand())
     first, second = machine.serve(supervisor, "ses_a", "one"), machine.serve(supervisor, "ses_b", "two")
-    assert worker.duty == Duty(pools=(A, B), paths=("/bin/one", "/bin/two"))
+    assert worker.work == ServedWork(pools=(A, B), paths=("/bin/one", "/bin/two"))
     assert list(map(supervisor.find_caller_keys, POOLS)) == [caller_keys("ses_a", "one"), caller_keys("ses_b", "two")]
-    assert (supervisor.leave(first, finished=True), worker.duty) == (False, Duty(pools=(B,), paths=("/bin/two",)))
+    assert (supervisor.leave(first, finished=True), worker.work) == (False, ServedWork(pools=(B,), paths=("/bin/two",)))
     assert (supervisor.leave(second, finished=True), supervisor.admit()) == (True, None)
 
 
@@ -153,7 +153,7 @@ def test_each_submitting_shell_gives_its_keys_to_the_session_that_it_names(machi
 def test_killed_command_leaves_no_agent_working_on_a_private_server(machine, lifetime, finished, pools):
     supervisor, worker = machine.start(lifetime)
     supervisor.leave(machine.serve(supervisor, "ses_a", "one"), finished=finished)
-    assert worker.duty.pools == pools
+    assert worker.work.pools == pools
 
 
 def test_idle_time_counts_from_the_last_use(machine):
@@ -181,7 +181,7 @@ def test_detached_run_ends_with_its_callers_keys_although_up_has_taken_over(mach
     up, up_worker = machine.start(Forever(), shell={"KEY": "up"})
     for supervisor in (private, up):
         supervisor.poll()
-    assert (private_worker.duty.pools, up_worker.duty.pools, private.admit()) == ((A,), (), None)
+    assert (private_worker.work.pools, up_worker.work.pools, private.admit()) == ((A,), (), None)
     machine.serve(up, "ses_b", "two")
     assert list(map(private.find_caller_keys, POOLS)) == [caller_keys("ses_a", "one"), caller_keys("ses_b", "two")]
 
@@ -189,7 +189,7 @@ def test_detached_run_ends_with_its_callers_keys_although_up_has_taken_over(mach
     private.poll()
     machine.busy = {A: 0}
     up.poll()
-    assert (private.is_over, up_worker.duty.pools, up.find_caller_keys("ses_a")) == (
+    assert (private.is_over, up_worker.work.pools, up.find_caller_keys("ses_a")) == (
         True,
         (A, B),
         caller_keys("ses_a", "up"),
@@ -218,7 +218,7 @@ def test_killed_command_stops_the_agent_that_an_earlier_command_left_warm(machin
     supervisor, worker = machine.start(WhileUsed())
     for finished, pools in ((True, (A,)), (False, ()), (True, (A,))):
         supervisor.leave(machine.serve(supervisor, "ses_a", "one"), finished=finished)
-        assert worker.duty.pools == pools
+        assert worker.work.pools == pools
 
 
 def test_command_repeats_its_requests_to_each_server_that_replaces_a_lost_one(machine, monkeypatch):
@@ -234,7 +234,7 @@ def test_command_repeats_its_requests_to_each_server_that_replaces_a_lost_one(ma
         for _ in range(2):
             supervisor, worker = machine.start(WithCommand())
             host.link._channel.socket.shutdown(socket.SHUT_RDWR)
-            eventually(lambda worker=worker: worker.duty.pools == (A, B))
+            eventually(lambda worker=worker: worker.work.pools == (A, B))
             with host._lock:  # The last request has had its answer.
                 assert (supervisor.find_caller_keys("ses_a"), supervisor.stays) == (caller_keys("ses_a", "one"), True)
 
@@ -245,7 +245,7 @@ def test_stop_reports_whether_it_has_interrupted_a_run(machine, has_runs):
     detach(machine, supervisor)
     machine.sessions["ses_a"]["queued_count"] = int(has_runs)
     supervisor.admit()
-    assert (supervisor.end(Ending.STOPPED), worker.duty) == (has_runs, Duty())
+    assert (supervisor.end(Ending.STOPPED), worker.work) == (has_runs, ServedWork())
 
 
 def test_worker_may_create_a_worktree_only_for_an_adopted_session_that_exec_has_recorded(machine, tmp_path):
@@ -256,7 +256,7 @@ def test_worker_may_create_a_worktree_only_for_an_adopted_session_that_exec_has_
     supervisor, worker = machine.start(Forever(), shell={"PATH": "/up"})
     machine.busy = {A: 0, "private-cccccccccccc": 0, "private-gpu": 0}
     supervisor.poll()
-    assert worker.duty == Duty(pools=(A,), paths=("/up",), repositories=(str(tmp_path), f"{tmp_path}/main/.git"))
+    assert worker.work == ServedWork(pools=(A,), paths=("/up",), repositories=(str(tmp_path), f"{tmp_path}/main/.git"))
 
 
 def test_server_without_a_socket_cannot_stay(machine):
@@ -288,12 +288,12 @@ def test_command_is_served_until_its_connection_ends(machine):
     link = SupervisorLink.connect(machine.data_dir)
     link.serve(machine.handover("ses_a", "one"))
     other = SupervisorLink.connect(machine.data_dir)
-    assert (worker.duty.pools, other.sessions, other.stays) == ((A,), {"ses_a"}, False)
+    assert (worker.work.pools, other.sessions, other.stays) == ((A,), {"ses_a"}, False)
     other.stay()
     assert (other.stays, other.is_lost(within=0)) == (True, False)
     other.close()
     link._channel.close()
-    eventually(lambda: worker.duty == Duty())
+    eventually(lambda: worker.work == ServedWork())
 
 
 def test_command_gets_the_error_of_a_worker_that_cannot_start_and_no_other_command_joins(machine):
@@ -376,13 +376,13 @@ def test_worker_process_of_up_runs_while_it_has_pools_and_gets_them_again_after_
 
     worker = WorkerProcess(StackPlan(tmp_path), sink=print, clock=lambda: state.now, starter=start)
     for pools in ((), (A,), (A, B)):
-        worker.assign(Duty(pools=pools))
+        worker.assign(ServedWork(pools=pools))
     state.children[0].send_signal(signal.SIGKILL)
     worker.maintain()
     assert len(state.children) == 1
     state.now += 10
     worker.maintain()
-    worker.assign(Duty())
+    worker.assign(ServedWork())
     assert state.children[1].code == -signal.SIGTERM
     worker.stop(grace=1)
     received = []

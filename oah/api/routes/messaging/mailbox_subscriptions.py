@@ -32,7 +32,7 @@ from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.messaging.mailbox import Mailbox
 from oah.core.model.messaging.message import Priority, parse_priority
-from oah.core.policy.access.allowance import Hold
+from oah.core.policy.access.allowance import HeldRequest
 from oah.core.specs.base import Body, Number
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.messaging.mailboxes import LeasedMessage, Watermarks
@@ -156,7 +156,7 @@ async def receive_messages(
     else:
         wait = timedelta(seconds=body.wait_seconds)
         poll = LongPollReceive(state.mailbox_notifier, context.clock, options, body.group)
-        with state.allowance.hold(await find_holder(request), Hold.SUBSCRIPTION):
+        with state.allowance.hold(await find_holder(request), HeldRequest.SUBSCRIPTION):
             taken = await poll.wait_for_messages(take, wait=wait, hung_up=lambda: _wait_for_disconnect(request))
     if taken and await request.is_disconnected():
         await run_in_threadpool(_release_leases, state, mailbox, taken)

@@ -27,7 +27,7 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.sessions.delegation import Child
-from oah.core.policy.access.allowance import Hold
+from oah.core.policy.access.allowance import HeldRequest
 from oah.core.policy.delegation.conversations import Conversation
 from oah.core.policy.delegation.tools import Tool
 from oah.core.specs.base import Body
@@ -132,7 +132,7 @@ async def _call_tool(
     was_notified = False
     if not isinstance(result := await run_in_threadpool(tools.run, tool.name, given), Pending):
         return result
-    with state.allowance.hold(holder := await find_holder(request), Hold.WAIT):
+    with state.allowance.hold(holder := await find_holder(request), HeldRequest.WAIT):
         while isinstance(result, Pending):
             is_notified = result.worker is not None  # A worker that has just got work usually responds at once.
             pause = _FIRST_POLL_SECONDS if is_notified and not was_notified else min(pause * 1.5, _LAST_POLL_SECONDS)

@@ -45,7 +45,7 @@ from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId
 from oah.core.model.runs.run import RecoveryState, Run, RunClass, RunStatus
 from oah.core.policy.access import admission
-from oah.core.policy.access.allowance import Hold
+from oah.core.policy.access.allowance import HeldRequest
 from oah.core.policy.runs.children import resolve_parent
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.store.protocol import CancelReply
@@ -115,7 +115,7 @@ async def get_run(run_id: PathId, request: Request, wait_seconds: WaitSeconds = 
     read = partial(get_visible_run, state, caller, run_id)
     if wait_seconds:
         holder = await find_holder(request)
-        with state.allowance.hold(holder, Hold.WAIT):
+        with state.allowance.hold(holder, HeldRequest.WAIT):
             run = await state.streams.completion.wait(partial(state.allowance.poll, holder, read), wait_seconds)
     else:
         run = await run_in_threadpool(read)

@@ -26,7 +26,7 @@ from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import Run
 from oah.core.model.storage.artifact import recording_key
-from oah.core.policy.access.allowance import Hold
+from oah.core.policy.access.allowance import HeldRequest
 from oah.errors import Forbidden, OahError, Unavailable
 from oah.ports.attach import TerminalLocation
 from oah.services.runs.attach import asleep_error, get_attachable_run, locate_terminal, no_terminal_error
@@ -133,7 +133,7 @@ async def _serve_viewer(socket: WebSocket, find: TargetResolver, *, write: bool,
                 raise Forbidden(f"the API key lacks the scope '{scope}'", hint="ask an admin for a key that has it")
         session_id, run = await run_in_threadpool(find, state, caller)
         workspace_id: WorkspaceId = await run_in_threadpool(state.get_session_workspace, session_id)
-        held.enter_context(state.allowance.hold(await find_holder(socket), Hold.TERMINAL))
+        held.enter_context(state.allowance.hold(await find_holder(socket), HeldRequest.TERMINAL))
         fanout, wakeup = state.fanouts.add_viewer(session_id)
     except OahError as error:
         held.close()

@@ -132,7 +132,7 @@ class FileCopy:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hold:
+class HeldCommit:
     """A commit that is not pushed until a person with write access to the repository releases it.
 
     Attributes:
@@ -196,7 +196,7 @@ class Checkout:
     run_start: str | None = None
     unpublished_tree: str | None = None
     environment: FileCopy | None = None
-    hold: Hold | None = None
+    hold: HeldCommit | None = None
     approval: Approval | None = None
 
 
@@ -219,7 +219,16 @@ class Publication:
 
 
 _Stored = TypeVar(
-    "_Stored", Approval, GitRepository, ChangeTexts, Checkout, CheckReport, FileCopy, FinishedTurn, Hold, Publication
+    "_Stored",
+    Approval,
+    GitRepository,
+    ChangeTexts,
+    Checkout,
+    CheckReport,
+    FileCopy,
+    FinishedTurn,
+    HeldCommit,
+    Publication,
 )
 
 
@@ -233,7 +242,7 @@ def from_stored(kind: type[_Stored], document: Mapping[str, Any]) -> _Stored:
     if known.get("environment"):
         known["environment"] = from_stored(FileCopy, known["environment"])
     if known.get("hold"):
-        known["hold"] = from_stored(Hold, known["hold"])
+        known["hold"] = from_stored(HeldCommit, known["hold"])
     if known.get("approval"):
         known["approval"] = from_stored(Approval, known["approval"])
     return kind(**known)

@@ -11,7 +11,7 @@ from typing import Any, Literal
 from oah.core.model.changes.change import RepairRules
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
-from oah.core.model.repositories.repository import Hold
+from oah.core.model.repositories.repository import HeldCommit
 from oah.core.model.runs.question import Question
 from oah.core.model.runs.run import Run, RunStatus
 from oah.core.model.watches.forge import Attachment, ItemKind, ItemRef
@@ -390,7 +390,7 @@ class RunResult:
     pull_request_url: str | None = None
     warnings: tuple[str, ...] = ()
     reached_agent: bool = True
-    hold: Hold | None = None
+    hold: HeldCommit | None = None
     is_release: bool = False
 
 
@@ -435,5 +435,5 @@ class SessionFacts:
     pull_request_url: str | None = None
     superseded: frozenset[str] = frozenset()
     unpushed: bool = False
-    hold: Hold | None = None
+    hold: HeldCommit | None = None
     change: RepairRules | None = None

@@ -25,7 +25,7 @@ class Resource(StrEnum):
     VIEWERS = "viewers"
 
 
-class Hold(StrEnum):
+class HeldRequest(StrEnum):
     """The kinds of held request."""
 
     STREAM = "stream"
@@ -37,14 +37,14 @@ class Hold(StrEnum):
     FORGE_CALL = "forge_call"
 
 
-COSTS: Mapping[Hold, Mapping[Resource, int]] = {
-    Hold.STREAM: {Resource.DESCRIPTORS: 1},
-    Hold.WAIT: {Resource.DESCRIPTORS: 1},
-    Hold.SUBSCRIPTION: {Resource.DESCRIPTORS: 1, Resource.READERS: 1},
-    Hold.TERMINAL: {Resource.DESCRIPTORS: 2, Resource.VIEWERS: 1},
-    Hold.DOWNLOAD: {Resource.DESCRIPTORS: 2},
-    Hold.WORKER_CALL: {Resource.DESCRIPTORS: 2, Resource.THREADS: 1},
-    Hold.FORGE_CALL: {Resource.DESCRIPTORS: 2, Resource.THREADS: 1},
+COSTS: Mapping[HeldRequest, Mapping[Resource, int]] = {
+    HeldRequest.STREAM: {Resource.DESCRIPTORS: 1},
+    HeldRequest.WAIT: {Resource.DESCRIPTORS: 1},
+    HeldRequest.SUBSCRIPTION: {Resource.DESCRIPTORS: 1, Resource.READERS: 1},
+    HeldRequest.TERMINAL: {Resource.DESCRIPTORS: 2, Resource.VIEWERS: 1},
+    HeldRequest.DOWNLOAD: {Resource.DESCRIPTORS: 2},
+    HeldRequest.WORKER_CALL: {Resource.DESCRIPTORS: 2, Resource.THREADS: 1},
+    HeldRequest.FORGE_CALL: {Resource.DESCRIPTORS: 2, Resource.THREADS: 1},
 }
 """The resources that each kind of open request takes.
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 
 from oah.core.model.repositories.environment_file import FILE_NAME
-from oah.core.model.repositories.repository import Hold
+from oah.core.model.repositories.repository import HeldCommit
 from oah.core.model.watches.review import RULES_FILE
 from oah.core.parsing.git_glob import matches_glob
 from oah.core.policy.repositories.publishing import name_files
@@ -53,7 +53,7 @@ def must_wait(commit: str, sensitive: Sequence[str], *, needs_release: bool, rel
     return needs_release and commit != released and bool(sensitive or released)
 
 
-def describe_hold(hold: Hold) -> str:
+def describe_hold(hold: HeldCommit) -> str:
     """Explain to a run's reader why nothing was pushed."""
     reason = f"changes sensitive files: {hold.files}" if hold.files else "is not the one that was released"
     return f"nothing was pushed, because commit {hold.commit[:12]} comes from an outsider's issue and {reason}"

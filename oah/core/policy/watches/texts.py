@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
-from oah.core.model.repositories.repository import Hold
+from oah.core.model.repositories.repository import HeldCommit
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.watches.forge import Comment
 from oah.core.model.watches.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
@@ -98,7 +98,7 @@ def _describe_choices(thread: Thread, result: RunResult) -> str:
     return _HOW_TO_ANSWER if result.pushed is None and thread.ended is None else ""
 
 
-def write_hold(hold: Hold) -> str:
+def write_hold(hold: HeldCommit) -> str:
     """Write the comment that shows a commit whose push waits for a writer's approval.
 
     It is separate from the agent's reply, so that each fits the forge's limit on a comment's size.
@@ -115,7 +115,7 @@ def write_hold(hold: Hold) -> str:
     return "\n\n".join(filter(None, parts))
 
 
-def write_other_commit(hold: Hold) -> str:
+def write_other_commit(hold: HeldCommit) -> str:
     """Write the comment that refuses to release another commit than the held one."""
     return f"OAH pushed nothing, because that is not the full ID of the held commit.\n\n{write_hold(hold)}"
 

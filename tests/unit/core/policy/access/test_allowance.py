@@ -6,7 +6,7 @@ from oah.core.policy.access.allowance import (
     COSTS,
     REQUEST_THREADS,
     Capacity,
-    Hold,
+    HeldRequest,
     Resource,
     Verdict,
     compute_capacities,
@@ -49,5 +49,5 @@ def test_some_threads_are_never_held():
 
 
 def test_every_kind_has_a_cost_and_every_resource_a_capacity():
-    assert all(COSTS[kind][Resource.DESCRIPTORS] for kind in Hold)
+    assert all(COSTS[kind][Resource.DESCRIPTORS] for kind in HeldRequest)
     assert compute_capacities(1_024).keys() == set(Resource)

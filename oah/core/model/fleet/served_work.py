@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Duty:
+class ServedWork:
     """The work that a local supervisor assigns to its worker.
 
     Attributes:
