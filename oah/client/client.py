@@ -32,7 +32,7 @@ from oah.client.bus import BusCalls
 from oah.client.callbacks import Callbacks, OnQuestion, OnRestart, OnText
 from oah.client.changes import ChangeCalls
 from oah.client.dead_letters import DeadLetterCalls
-from oah.client.encoding import Ref, encode_query, id_of, with_ids
+from oah.client.encoding import Ref, id_of, with_ids
 from oah.client.endpoint import read_text
 from oah.client.jobs import JobCalls
 from oah.client.keyed_session import KeyedSession
@@ -542,27 +542,6 @@ class Client(
             Unavailable: If the worker does not respond.
         """
         return self.submit(session_id, text, on_busy="steer", idempotency_key=idempotency_key)
-
-    def cancel(
-        self, run_id: Ref, *, grace: timedelta | float | None = None, force: bool = False, only_if: Json | None = None
-    ) -> documents.Cancellation:
-        """Cancel a run and its children.
-
-        A queued run is cancelled immediately. An active run is stopped by its worker.
-
-        Args:
-            run_id: ID of the run.
-            grace: Time until the agent is killed. Defaults to the worker's signal escalation.
-            force: Kill the agent immediately.
-            only_if: The filters of `runs` that the run must still match. Otherwise its `result` is `skipped`.
-
-        Returns:
-            The run's `id` and `status`, and a `result` of `removed`, `signalled` or `too_late`.
-        """
-        body = omit_none(
-            grace_seconds=to_seconds(grace), force=force or None, only_if=only_if and encode_query(only_if)
-        )
-        return self._fetch(documents.Cancellation, "POST", f"/v1/runs/{quote_id(run_id)}/cancel", body=body or None)
 
     def note(self, run_id: Ref, note: str) -> documents.Run:
         """Set the operator note on a run.

@@ -1,4 +1,4 @@
-"""Requeue runs, manage maintenance jobs and read the audit log."""
+"""Cancel and requeue runs, manage maintenance jobs and read the audit log."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ POLL_SECONDS = 0.3
 
 
 class JobCalls(ClientBase):
-    """Client methods for requeues, maintenance jobs and the audit log."""
+    """Client methods for cancels, requeues, maintenance jobs and the audit log."""
 
     def requeue(self, run_id: Ref, *, reason: str | None = None, start: str | None = None) -> documents.RequeueReceipt:
         """Requeue a finished run.
@@ -52,6 +52,25 @@ class JobCalls(ClientBase):
             Conflict: `not_quarantined` if the run is not in quarantine.
         """
         return self._fetch(documents.Run, "POST", f"/v1/runs/{quote_id(run_id)}/dismiss")
+
+    def cancel(
+        self, run_id: Ref, *, grace: timedelta | float | None = None, force: bool = False, only_if: Json | None = None
+    ) -> documents.Cancellation:
+        """Cancel a run and its children.
+
+        A queued run is cancelled immediately. An active run is stopped by its worker.
+
+        Args:
+            run_id: ID of the run.
+            grace: Time until the agent is killed. Defaults to the worker's signal escalation.
+            force: Kill the agent immediately.
+            only_if: The filters of `runs` that the run must still match. Otherwise its `result` is `skipped`.
+
+        Returns:
+            The run's `id` and `status`, and a `result` of `removed`, `signalled` or `too_late`.
+        """
+        body = omit_none(grace_seconds=to_seconds(grace), force=force or None, only_if=_encode_filters(only_if))
+        return self._fetch(documents.Cancellation, "POST", f"/v1/runs/{quote_id(run_id)}/cancel", body=body or None)
 
     def cancel_many(
         self,

@@ -120,7 +120,7 @@ def requeue_runs(body: RequeueBody, state: ApiStateDep, caller: Caller) -> Respo
     )
     if body.filter is not None and body.filter.status == []:
         raise InvalidRequest("a filter cannot requeue no status", code="run_requeue_invalid_status")
-    only_if = body.only_if and select_condition(state, caller, body.filter, body.only_if)
+    only_if = select_condition(state, caller, body.filter, body.only_if) if body.only_if else None
     selection = None if body.filter is None else body.filter.select(state, caller)
     result = (
         service.by_ids(state.expand_run_ids(caller, body.run_ids or []), dry_run=body.dry_run, only_if=only_if)
