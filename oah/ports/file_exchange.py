@@ -12,7 +12,7 @@ from typing import Protocol
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.delegation import Child, Delivery, Merge, SharedFiles
+from oah.core.model.sessions.delegation import Child, Delivery, GitActivity, Merge, SharedFiles
 from oah.core.model.sessions.session import Session
 from oah.core.parsing.patch import FilePatch
 from oah.ports.homes import PreparedHome
@@ -28,6 +28,13 @@ class FileExchange(Protocol):
         """Update a child's directory to its lead's commit and files, keeping the work that the lead has not merged.
 
         Returns None if an earlier run has received these files.
+        """
+        ...
+
+    def restore_lead_work(self, name: str) -> GitActivity:
+        """Put back the lead's work that a child's git commands have taken out of its files, and describe them.
+
+        Call this before the child's change is captured, which would otherwise undo that work.
         """
         ...
 

@@ -273,21 +273,30 @@ class Plan:
         after = {path: entry for step in steps[count:] for path, entry in step.after.items()}
         if any(before[path] != entry == self.files.get_entry(path) for path, entry in after.items()):
             return True
-        newest = self._build(steps[-1])
-        remains = self._list_remains(newest, self._build(steps[count - 1]).tree if count else newest.base)
-        if not before:
-            return bool(remains)
-        edited = (path for path, entry in before.items() if not self._is_unchanged(path, entry))
-        return not remains.isdisjoint(map(self._find_name, edited))
+        changes = [each.changes[self._request.series] for each in steps]
+        origin = self._versions.find_origin(changes[-1], changes[count - 1] if count else None)
+        remains, rewritten = self._list_remains(self._build(steps[-1]), origin)
+        if before:
+            remains &= {self._find_name(path) for path, entry in before.items() if not self._is_unchanged(path, entry)}
+        # Other lines in the place of the agent's can be a rewrite, or an edit after a reset. The other files decide.
+        is_reset = any(self._find_name(path) not in remains for path in before if before[path] != after.get(path))
+        return bool(remains - rewritten if is_reset else remains)
 
     def _is_unchanged(self, path: str, entry: str) -> bool:
         return self.files.get_entry(path) == entry and path not in self.files.renames
 
-    def _list_remains(self, version: Version, older: str) -> set[str]:
-        """Return the files that would change or conflict if the checkout went from a version back to an older tree."""
+    def _list_remains(self, version: Version, older: str) -> tuple[set[str], set[str]]:
+        """Return the files that would change or conflict if the checkout went from a version back to an older tree.
+
+        The second set has those among them that only conflict, and have none of the version's new lines.
+        """
         self.files.read(self._trees.compare(version.tree, older))
-        reverted = self._trees.merge([version.tree], self.files.tree, older)
-        return {*self._trees.compare(self.files.tree, reverted.tree), *reverted.conflicts}
+        reverted = self._trees.revert(self.files.tree, older, version.tree)
+        remains = {*self._trees.compare(self.files.tree, reverted.tree), *reverted.conflicts}
+        if not reverted.conflicts:
+            return remains, set()
+        kept = map(self._find_name, self._trees.list_kept(older, version.tree, self.files.tree))
+        return remains, set(reverted.conflicts).difference(kept)
 
     @cached_property
     def _taken_back(self) -> list[str]:
@@ -300,7 +309,7 @@ class Plan:
         applied = self._trees.compare(version.base, version.tree)
         if not (paths := [path for path in applied if path in different and (path in before or not before)]):
             return []
-        remains = self._list_remains(version, version.base)
+        remains, _ = self._list_remains(version, version.base)
         return [
             path
             for path in paths

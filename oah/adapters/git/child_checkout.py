@@ -18,22 +18,34 @@ files.
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass
 from itertools import chain, count
 from pathlib import Path
 
+from oah.adapters.git.child_history import find_lost_work, read_moves
 from oah.adapters.git.command import name_start_ref, name_task_ref
 from oah.adapters.git.staging import Staging, read_blob
-from oah.adapters.git.trees import Trees, show_path
+from oah.adapters.git.trees import Trees, join_paths, show_path
 from oah.adapters.git.working_files import WorkingFiles
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.delegation import LEAD, Delivery, SharedFiles
+from oah.core.model.sessions.delegation import LEAD, Delivery, GitActivity, SharedFiles, SparsePatterns
 from oah.core.policy.delegation.merges import name_marker
 from oah.ports.blobs import Blobs
 
+_SHA256_DIGITS = 64
 _POPULATE = Path(__file__).with_name("scripts") / "populate_worktree.sh"
+
+
+@dataclass(frozen=True, slots=True)
+class _Merge:
+    """The files that got conflict markers, that got the lead's version instead, and that were not written."""
+
+    marked: Sequence[str] = ()
+    replaced: Sequence[str] = ()
+    skipped: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,14 +70,18 @@ class ChildCheckout:
             taken = json.loads(message) if message.startswith("{") else {}
             if start and (files is None or "head" not in files or taken.get("blob") == files["blob"]):
                 if files is not None and files.get("git_directory"):  # Another host may lack the lead's repository.
-                    staging.call_all(*self._connect_history(files))
+                    staging.call_all(*self._connect_history(files), *self._follow_lead(files))
                 return Delivery(**taken["delivery"]) if taken.get("run") == self.run.id else None
             if files is None:
-                staging.call("store_pack", "")
+                staging.call("create_repository", "sha1", "")
                 files = SharedFiles(tree=staging.call("g", "mktree").decode().strip(), blob="", directory="")
             else:
                 pack = read_blob(self.blobs, files["blob"])
-                staging.call_all(("store_pack", "yes"), *self._connect_history(files), stdin=pack)
+                partial = "yes" * (files.get("is_partial", False) and not self.is_clone)
+                create = ("create_repository", "sha256" if len(files["tree"]) == _SHA256_DIGITS else "sha1", partial)
+                staging.call_all(create, ("store_pack", partial), *self._connect_history(files), stdin=pack)
+        if start:
+            self.restore_lead_work()  # A worker can be lost before it does that.
         own = self._commit_own_tree(files["tree"]) if start else None
         delivery = self._update(files, start)
         parents = ("-p", own, "-p", self._commit_delivered(files["tree"])) if own else ()
@@ -74,6 +90,31 @@ class ChildCheckout:
         with self.open_staging() as staging:
             staging.call("mark_start", ref, files["tree"], *parents, stdin=record.encode())
         return delivery
+
+    def restore_lead_work(self) -> GitActivity:
+        """See `FileExchange`."""
+        with self.open_staging() as staging:
+            staging.skip_downloads()
+            trees = Trees(staging.isolate())
+            lead_files = staging.call("describe_lead_files").decode(errors="replace").partition("\n")[0]
+            if not lead_files or (moves := read_moves(trees)) is None:
+                return GitActivity()
+            restored: dict[str, str] = {}
+            removed: list[str] = []
+            if trees.compare(moves.fork, lead_files):
+                current = staging.stage()
+                restored, removed = find_lost_work(trees, moves, lead_files, current)
+                renamed = {each.old_path for each in trees.list_edits(lead_files, current)} if removed else set()
+                removed = [each for each in map(show_path, removed) if each not in renamed]
+                if restored:
+                    self._merge(trees, current, trees.edit(lead_files, restored), lead_files, is_sparse=False)
+        return GitActivity(
+            restored=sorted(map(show_path, restored)),
+            removed=removed,
+            stashes=list(map(show_path, moves.stashes)),
+            branches=list(map(show_path, moves.branches)),
+            has_moved_head=moves.fork != moves.start,
+        )
 
     def _commit_own_tree(self, lead_files: str) -> str:
         with self.open_staging() as staging:
@@ -94,19 +135,55 @@ class ChildCheckout:
         borrow: list[tuple[str, ...]] = [("borrow_history", directory, head)] if directory and head else []
         return [*borrow, ("mark_history_ends", *files.get("history_ends", ()))]
 
+    def _follow_lead(self, files: SharedFiles) -> list[tuple[str, ...]]:
+        """Return the commands that give the child its lead's refs, and the directory in which it starts."""
+        directory = files.get("git_directory")
+        refs: list[tuple[str, ...]] = [("copy_refs", directory)] if directory else []
+        return [*refs, ("mkdir", "-p", "--", files["directory"])] if files["directory"] else refs
+
     def _update(self, files: SharedFiles, start: str) -> Delivery:
         tree = files["tree"]
-        marked, replaced = self._merge(files, start) if start else ([], [])
+        sparse = None if self.is_clone else files.get("sparse")
+        merge = _Merge()
+        if start:
+            base = files.get("merge_bases", {}).get(f"{self.name} {start}", start)
+            with self.open_staging() as staging:
+                staging.skip_downloads()
+                merge = self._merge(Trees(staging), staging.stage(), base, tree, is_sparse=sparse is not None)
         with self.open_staging() as staging:
             staging.skip_downloads()
-            checkout = ("g", "read-tree", "--reset", *(() if start else ("-u",)), tree)
-            branch = "" if self.is_clone else files.get("branch", "")
-            staging.call_all(checkout, *self._populate(files), ("move_head", files.get("head", ""), branch, tree))
+            self._check_out(staging, files, sparse, skipped=merge.skipped if start else None)
             gaps = staging.list_paths("list_other_submodules", tree)
             pointers = staging.call("has_lfs_pointers", tolerate=(1,))
         return Delivery(
-            is_first=not start, marked=marked, replaced=replaced, submodules=gaps, has_pointers=bool(pointers)
+            is_first=not start,
+            marked=list(map(show_path, merge.marked)),
+            replaced=list(map(show_path, merge.replaced)),
+            submodules=gaps,
+            has_pointers=bool(pointers),
         )
+
+    def _check_out(
+        self, staging: Staging, files: SharedFiles, sparse: SparsePatterns | None, *, skipped: Sequence[str] | None
+    ) -> None:
+        """Move to the lead's commit. `skipped` has the files that a merge did not write, or is None without one."""
+        tree = files["tree"]
+        missing = set(skipped or ())
+        if sparse is not None:
+            staging.call("set_sparse", str(sparse["is_cone"]).lower(), stdin=sparse["text"].encode())
+        if skipped is not None:
+            missing.update(staging.list_paths("list_skipped"))
+        checkout = ("g", "read-tree", "--reset", *(("-u",) if skipped is None else ()), tree)
+        move = ("move_head", files.get("head", ""), "" if self.is_clone else files.get("branch", ""), tree)
+        finish = (move, *self._populate(files), *self._follow_lead(files), ("mark_moves",))
+        if sparse is None and not missing:
+            staging.call_all(checkout, *finish)
+            return
+        listing = staging.call_all(checkout, ("list_skipped",), *finish)
+        missing.update(os.fsdecode(listing).split("\0")[:-1])
+        if sparse is None:
+            staging.call("set_sparse", "false", stdin=b"/*\n")
+        staging.call("settle_sparse", tree, stdin=join_paths(missing))
 
     def _populate(self, files: SharedFiles) -> list[tuple[str, ...]]:
         """Return the commands that copy submodules and LFS files from the lead's repository, if its path is known.
@@ -116,22 +193,20 @@ class ChildCheckout:
         directory = files.get("git_directory")
         return [("populate", _POPULATE.read_text(encoding="utf-8"), directory)] if directory else []
 
-    def _merge(self, files: SharedFiles, start: str) -> tuple[list[str], list[str]]:
-        """Merge the lead's files into the child's, and return two lists of conflicting paths.
-
-        The files in the first list have conflict markers. Those in the second were replaced with the lead's version.
-        """
-        base = files.get("merge_bases", {}).get(f"{self.name} {start}", start)
-        with self.open_staging() as staging:
-            staging.skip_downloads()
-            trees = Trees(staging)
-            own = WorkingFiles(trees, staging.stage())
-            merged = own.merge([base], files["tree"], (self.name, LEAD))
-            marked = trees.list_marked(merged.tree, merged.conflicts, [name_marker(LEAD)])
-            replaced = sorted(merged.conflicts.difference(marked, own.list_unwritable(merged.tree)))
-            result = self._settle(trees, own, merged.tree, files["tree"], replaced)
-            own.write(own.omit(result, own.list_unwritable(result)), f"{staging.scratch}.journal/journal", "1-", b"")
-        return list(map(show_path, marked)), list(map(show_path, replaced))
+    def _merge(self, trees: Trees, current: str, base: str, lead_files: str, *, is_sparse: bool) -> _Merge:
+        """Merge the lead's change since `base` into the child's files, whose tree is `current`."""
+        own = WorkingFiles(trees, current)
+        merged = own.merge([base], lead_files, (self.name, LEAD))
+        marked = trees.list_marked(merged.tree, merged.conflicts, [name_marker(LEAD)])
+        replaced = sorted(merged.conflicts.difference(marked, own.list_unwritable(merged.tree)))
+        result = self._settle(trees, own, merged.tree, lead_files, replaced)
+        # Git decides later whether these are in the sparse checkout. A partial clone lacks the content of the others.
+        different = trees.compare(result, lead_files)
+        new = [path for path, (_, entry) in trees.compare(own.tree, result).items() if entry and path not in different]
+        skipped = [path for path in new if own.is_skipped(path) or (is_sparse and own.is_free(path))]
+        result = own.omit(result, {*own.list_unwritable(result), *skipped})
+        own.write(result, f"{trees.shell.scratch}.journal/journal", "1-", b"")
+        return _Merge(marked, replaced, skipped)
 
     def _settle(self, trees: Trees, own: WorkingFiles, merged: str, leads: str, conflicts: Sequence[str]) -> str:
         """Return the merged tree with the lead's version of each conflicting file, and the child's beside it."""

@@ -25,13 +25,13 @@ from oah.adapters.git.child_checkout import ChildCheckout
 from oah.adapters.git.diffs import GitChanges, find_top
 from oah.adapters.git.legacy_applies import decode_lead_record, encode_lead_record
 from oah.adapters.git.staging import Staging, read_blob
-from oah.adapters.git.trees import Trees, show_path
+from oah.adapters.git.trees import Trees, join_paths, list_names, show_path
 from oah.adapters.homes.layout import resolve_path
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.applies import WHOLE, Change, Step, order_steps
-from oah.core.model.sessions.delegation import LEAD, Child, Delivery, Merge, SharedFiles
+from oah.core.model.sessions.delegation import LEAD, Child, Delivery, GitActivity, Merge, SharedFiles, SparsePatterns
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import shared_files_key
 from oah.core.parsing.patch import FilePatch, split_patch
@@ -68,14 +68,20 @@ class GitExchange:
 
     def receive(self, name: str, files: SharedFiles | None) -> Delivery | None:
         """See `FileExchange`."""
-        checkout = ChildCheckout(
+        return self._open_child(name).receive(files)
+
+    def restore_lead_work(self, name: str) -> GitActivity:
+        """See `FileExchange`."""
+        return GitActivity() if self._work_began is None else self._open_child(name).restore_lead_work()
+
+    def _open_child(self, name: str) -> ChildCheckout:
+        return ChildCheckout(
             open_staging=partial(self._open, Path(self._place.cwd)),
             blobs=self._config.blobs,
             run=self._run,
             name=name,
             is_clone=self._session.repository is not None,
         )
-        return checkout.receive(files)
 
     def adopt_lead_edits(self) -> None:
         """See `FileExchange`."""
@@ -139,8 +145,8 @@ class GitExchange:
                     files["merge_bases"][f"{child.name} {plan.base}"] = plan.start
                 files["reworked"][child.name] = list(map(show_path, plan.list_undone()))
                 files["reverted"][child.name] = list(map(show_path, plan.list_dropped()))
-            nested = staging.call("list_changed_nested").decode(errors="replace").splitlines()
-            files["changed_submodules"] = [line.partition("\t")[2] for line in nested]
+            files["starts_in_directory"] = True
+            _describe_shape(staging, files)
             if self._session.repository is None:
                 files["source"] = top
                 private = [each.resolve() for each in self._config.private]
@@ -173,7 +179,9 @@ class GitExchange:
         parents = {commit: rest for commit, *rest in map(str.split, lines)}
         files["history_ends"] = [each for each in parents if not (parents[each] and parents.keys() >= {*parents[each]})]
         content = [files["tree"], *files["merge_bases"].values(), *parents]
-        name = hashlib.sha256(repr((content, files["branch"], files.get("ignored"))).encode()).hexdigest()[:40]
+        name = hashlib.sha256(
+            repr((content, files["branch"], files.get("ignored"), files.get("sparse"))).encode()
+        ).hexdigest()[:40]
         files["blob"] = shared_files_key(self._run.id, name)
         if self._config.blobs.size(files["blob"]) is None:
             pack = staging.call("pack_without_history", *content)
@@ -186,12 +194,15 @@ class GitExchange:
         """See `FileExchange`."""
         with self._open() as staging:
             checkout = Checkout(staging.isolate())
-            request = replace(self._build_request(checkout, child, from_base=from_base), forbids=forbids)
-            outcome = checkout.apply(request)
+            request = self._build_request(checkout, child, from_base=from_base)
+            # The child has edited these files without their filter, for example as ciphertext.
+            paths = join_paths(list_names(split_patch(request.changes[request.series].patch)))
+            converted = set(checkout.trees.list_paths("list_converting", stdin=paths))
+            outcome = checkout.apply(replace(request, forbids=lambda path: path in converted or forbids(path)))
         with suppress(OSError):  # The files have changed, and the journal has recorded that.
             self._locate_copy(child.session.id).replace(encode_lead_record(child, outcome))
         merge = summarize_merge(outcome, reverted=workplace.list_reverted(child))
-        return {**merge, "recovery": show_path(checkout.recovery)} if checkout.recovery else merge
+        return {**merge, "notes": [show_path(checkout.recovery)]} if checkout.recovery else merge
 
     def find_applied(self, children: Sequence[Child], *, inspects: bool) -> dict[SessionId, str]:
         """See `FileExchange`."""
@@ -289,3 +300,19 @@ class GitExchange:
             return dict(json.loads(header)), patch
         except (FileNotFoundError, TypeError, ValueError):
             return {}, b""
+
+
+def _describe_shape(staging: Staging, files: SharedFiles) -> None:
+    """Add to `files` the settings that a child's repository needs, and the parts that it cannot get."""
+    separator = ("printf", r"\0")
+    output = staging.call_all(
+        ("list_changed_nested",), separator, ("describe_shape",), separator, ("list_stored_differently",)
+    )
+    nested, shape, *filtered = output.decode(errors="replace").split("\0")
+    files["changed_submodules"] = [line.partition("\t")[2] for line in nested.splitlines()]
+    files["filtered"] = filtered[:-1]
+    is_partial, _, sparse = shape.partition("\n")
+    files["is_partial"] = bool(is_partial)
+    if sparse:
+        is_cone, _, text = sparse.partition("\n")
+        files["sparse"] = SparsePatterns(text=text, is_cone=is_cone == "true")

@@ -10,6 +10,7 @@ from functools import cached_property
 from typing import Protocol, TypeVar
 
 from oah.core.parsing.patch import FilePatch, split_patch
+from oah.core.policy.delegation.merges import list_kept
 
 T = TypeVar("T")
 
@@ -77,7 +78,7 @@ class Trees:
 
     def find_merge_bases(self, commit: str, others: Sequence[str]) -> list[str]:
         """Return the best common ancestors of a commit and a merge of the others."""
-        return self._read("g", "merge-base", "--all", commit, *others).split()
+        return self._read("g", "merge-base", "--all", commit, *others, tolerate=(1,)).split()
 
     def edit(self, tree: str, entries: Mapping[str, str]) -> str:
         """Return a tree with other entries for some paths."""
@@ -121,20 +122,17 @@ class Trees:
         command = ("g", "diff-tree", "-p", "-M", "--no-ext-diff", "--no-textconv", *options, old, new)
         return split_patch(self.shell.call(*command))
 
-    def merge(
-        self, bases: Sequence[str], ours: str, theirs: str, labels: tuple[str, str] = ("ours", "theirs")
-    ) -> Merged:
+    def merge(self, bases: Sequence[str], ours: str, theirs: str, labels: tuple[str, str]) -> Merged:
         """Merge two trees as `git merge` would. Several bases must be commits."""
-        if ours == theirs or [theirs] == [*bases]:
-            return Merged(ours)
-        merged = self._merge(ours, theirs, *labels, "", *bases)
-        if not merged.conflicts:
-            return merged
-        # A file that was committed before its rule for line endings would otherwise conflict in every line.
-        again = self._merge(ours, theirs, *labels, "renormalize", *bases)
-        differences = self.compare(merged.tree, again.tree)
-        cured = {path: differences[path][1] for path in merged.conflicts - again.conflicts if path in differences}
-        return Merged(self.edit(merged.tree, cured), merged.conflicts.difference(cured))
+        return self._merge_any_endings(bases, ours, theirs, labels, "")
+
+    def revert(self, tree: str, old: str, new: str) -> Merged:
+        """Take the change from `old` to `new` out of a tree. A merge driver could hide a conflict, so none is used."""
+        return self._merge_any_endings([new], tree, old, ("ours", "theirs"), "plain")
+
+    def list_kept(self, old: str, new: str, later: str) -> set[str]:
+        """Return the files in which the tree `later` still has a line that the change from `old` to `new` has added."""
+        return list_names(list_kept(self.list_edits(old, new), self.list_edits(new, later)))
 
     def list_marked(self, tree: str | None, paths: Iterable[str], markers: Sequence[str]) -> list[str]:
         """Return the files with a line that starts with one of the markers, in a tree or else in the working tree."""
@@ -149,12 +147,28 @@ class Trees:
         """Run a shell function that prints NUL-terminated paths, and return those paths."""
         return os.fsdecode(self.shell.call(*words, stdin=stdin, tolerate=tolerate)).split("\0")[:-1]
 
+    def _merge_any_endings(
+        self, bases: Sequence[str], ours: str, theirs: str, labels: tuple[str, str], manner: str
+    ) -> Merged:
+        if ours == theirs or [theirs] == [*bases]:
+            return Merged(ours)
+        if [ours] == [*bases]:
+            return Merged(theirs)
+        merged = self._merge(ours, theirs, *labels, manner, *bases)
+        if not merged.conflicts:
+            return merged
+        # A file that was committed before its rule for line endings would otherwise conflict in every line.
+        again = self._merge(ours, theirs, *labels, f"{manner} renormalize", *bases)
+        differences = self.compare(merged.tree, again.tree)
+        cured = {path: differences[path][1] for path in merged.conflicts - again.conflicts if path in differences}
+        return Merged(self.edit(merged.tree, cured), merged.conflicts.difference(cured))
+
     def _merge(self, *arguments: str) -> Merged:
         tree, _, listing = os.fsdecode(self.shell.call("merge_trees", *arguments)).partition("\n")
         return Merged(tree, frozenset(each.partition("\t")[2] for each in listing.split("\0")[:-1]))
 
-    def _read(self, *words: str, stdin: bytes = b"") -> str:
-        return self.shell.call(*words, stdin=stdin).decode(errors="replace").strip()
+    def _read(self, *words: str, stdin: bytes = b"", tolerate: tuple[int, ...] = ()) -> str:
+        return self.shell.call(*words, stdin=stdin, tolerate=tolerate).decode(errors="replace").strip()
 
 
 def join_paths(paths: Iterable[str]) -> bytes:

@@ -71,6 +71,20 @@ class Versions:
         theirs = self._trees.commit(newest.tree, [*self._list_parents(self._newest), *shared])
         return self._trees.find_merge_bases(theirs, [*filter(None, [self._commits.get("HEAD")]), *shared])
 
+    def find_origin(self, change: Change, earlier: Change | None) -> str:
+        """Return the files that a change has in common with the checkout, if only an earlier change was applied.
+
+        These are the files of that change or else of the base, plus the commits that both sides have got since.
+        """
+        tree = self.build(change).base if earlier is None else self.build(earlier).tree
+        parents = self._list_parents(change)
+        if not (parents and "HEAD" in self._commits):
+            return tree
+        had = (earlier and self._list_parents(earlier)) or parents[-1:]
+        shared = self._trees.find_merge_bases(parents[0], [self._commits["HEAD"], *had])[:1]
+        bases = self._trees.find_merge_bases(shared[0], had) if shared else []
+        return self._trees.merge(bases, tree, shared[0], ("ours", "theirs")).tree if bases else tree
+
     def _list_parents(self, change: Change) -> list[str]:
         names = (change.head, change.base) if change.base in self._commits else ()
         return [self._commits[name] for name in names if name in self._commits]

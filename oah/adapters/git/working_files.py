@@ -80,6 +80,10 @@ class WorkingFiles:
             if f"{path}/".startswith((*submodules, *nested)) or not (new or self.exists(path))
         }
 
+    def is_skipped(self, path: str) -> bool:
+        """Return whether a path that has been read is missing because of a sparse checkout."""
+        return not self._stamps[path] and not self._fileless.get(path, SUBMODULE).startswith(SUBMODULE)
+
     def is_free(self, path: str) -> bool:
         """Read a path, and return whether nothing is there."""
         self.read([path])

@@ -45,6 +45,8 @@ _REMOVE_LOCKS = """
 find "$(git rev-parse --absolute-git-dir)" -name objects -prune -o -name '*.lock' -type f -exec rm -f {} +
 branch=$(git symbolic-ref -q HEAD) && rm -f "$(git rev-parse --git-path "$branch.lock")"
 """
+_SHARE_KEYS = 'ln -sT ../../git-crypt "$(git rev-parse --absolute-git-dir)/git-crypt"'
+"""git-crypt looks for its keys in a worktree's own git directory."""
 _SUBMODULE_COMMITS = """
 find "$0" -type d -name objects -prune | while IFS= read -r objects; do
     export GIT_DIR="${objects%/*}" GIT_WORK_TREE=.
@@ -106,7 +108,7 @@ class GitWorktrees:
         try:
             shutil.rmtree(at, ignore_errors=True)  # partially created or empty
             write_metadata(at, WorktreeMetadata(str(repo), branch, made=False))
-            self._create(at, repo, branch, base)
+            self._create(at, repo, common, branch, base)
             warnings = self._run_script(at, "populate_worktree", str(repo), self._read_ignore_rules(repo))
             write_metadata(at, WorktreeMetadata(str(repo), branch, made=True, base=base))
         except OSError as error:
@@ -132,7 +134,7 @@ class GitWorktrees:
             _swap_in(files, at)
             return ["the saved files have no git state, so the branch may start at another commit; check git status"]
         repo = self._resolve_repository(worktree.repo)
-        self._find_common_dir(repo)
+        common = self._find_common_dir(repo)
         base = (state / "base").read_text(encoding="ascii").strip() if not (state / "base").is_symlink() else None
         metadata = WorktreeMetadata(str(repo), BRANCH.format(session=session_id), made=False, base=base)
         write_metadata(at, metadata)
@@ -140,6 +142,8 @@ class GitWorktrees:
         try:
             any_commit = self._git(repo, "rev-list", "-1", "--branches", "--remotes") or "HEAD"
             self._git(repo, *_ADD, "--no-checkout", "--detach", str(at), any_commit, creates=at)
+            if (common / "git-crypt").is_dir():
+                self._run(at, ("/bin/sh", "-c", _SHARE_KEYS))
             _swap_in(files, at)
             warnings = self._run_script(at, "import_git", str(state.resolve()), metadata.branch)
         except (_GitFailed, AgentError, OSError) as error:
@@ -218,14 +222,18 @@ class GitWorktrees:
             raise AgentError(f"{at} belongs to {common}, which is not allowed", code="repository_not_allowed")
         return common
 
-    def _create(self, at: Path, repo: Path, branch: str, base: str | None) -> None:
+    def _create(self, at: Path, repo: Path, common: Path, branch: str, base: str | None) -> None:
         """Add the worktree on a new branch from `base`, or on the existing branch if `base` is None."""
         at.mkdir(parents=True)
         if self.uid is not None:
             os.chown(at, self.uid, -1 if self.gid is None else self.gid)
         add = [str(at), branch] if base is None else ["--no-track", "-b", branch, str(at), base]
         try:
-            self._git(repo, *_ADD, *add, creates=at)
+            if (common / "git-crypt").is_dir():
+                self._git(repo, *_ADD, "--no-checkout", *add, creates=at)
+                self._run(at, ("/bin/sh", "-c", f"{_SHARE_KEYS} && git reset -q --hard --no-recurse-submodules"))
+            else:
+                self._git(repo, *_ADD, *add, creates=at)
         except _GitFailed as error:
             self._roll_back(at, repo, None if base is None else (branch, base))
             raise AgentError(f"cannot create a worktree of {repo}: {error}", code="worktree_failed") from error

@@ -78,6 +78,8 @@ class SessionTools(Tools):
         )
         self._give_task(self._store.delegation.add_child(self._lead, name, child, self._scope.parent), task)
         place = "on a copy of your files" if answer["files"] else "without your files, which are in no git repository"
+        if answer["files"] and answer["files"].get("starts_in_directory") and answer["files"]["directory"]:
+            place += f", in {answer['files']['directory']} like you"
         return f"Started {name} ({agent}) {place}. Use wait for its result."
 
     def _continue(self, child: Child, task: str, earlier: Run | None, settings: Mapping[str, str]) -> str | Pending:

@@ -20,7 +20,7 @@ from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.model.sessions.project_config import NO_CONFIG, TrustedConfig
 from oah.core.model.storage.checkpoint import OpenTurn
 from oah.core.options import AUTOMATIC_REVIEW, DELEGATED
-from oah.core.policy.delegation.workplace import move_variables
+from oah.core.policy.delegation.workplace import find_start_directory, move_variables
 from oah.core.policy.sessions.path_rules import anchor_in_copy
 from oah.errors import AgentError, LeaseError, NotFound, OahError
 from oah.ports.agent import RESUME_REFUSED, Agent, AgentFactory, AgentKind, AgentSpec, TurnResult
@@ -291,7 +291,7 @@ class AttemptAgent:
             profile=session.lane.profile,
             attempt=attempt,
             own_cwd=home is not None and home.own_cwd,
-            subdirectory=project.find_subdirectory(),
+            subdirectory=project.find_subdirectory() or (find_start_directory(session) if home else None),
             env={**access.env, **project.env} if project.env else access.env,
             proxy_url=access.proxy_url,
             network=access.network,

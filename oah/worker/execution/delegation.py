@@ -29,7 +29,7 @@ from oah.core.model.sessions.session import Session
 from oah.core.policy.delegation import texts
 from oah.core.policy.delegation.merges import EditLimits, is_withheld
 from oah.core.policy.delegation.waits import Deadlock, News, NothingToAwait, TimeIsUp, WaitEnd
-from oah.core.policy.delegation.workplace import list_shared_environments
+from oah.core.policy.delegation.workplace import find_start_directory, list_shared_environments
 from oah.core.policy.runs.auto_answer import AnswerRules
 from oah.core.policy.sessions.path_rules import Original, anchor_in_copy
 from oah.errors import AgentError, Conflict, LeaseError, OahError, RequestError, Unavailable
@@ -133,7 +133,8 @@ class AttemptDelegation:
         gaps = texts.list_gaps(name, files, found, missing=missing, environments=environments)
         self._report_gaps("to_child", gaps)
         if self._profile.has_model and not self._run.allows_command:
-            self._briefing = texts.brief_child(name, files, found, gaps, cwd=home.cwd)
+            start = find_start_directory(self._session)
+            self._briefing = texts.brief_child(name, files, found, gaps, cwd=home.cwd, start=start)
 
     def _has_diff_of_older_worker(self) -> bool:
         """Return whether a worker of release 0.8.0, which records no base, has captured the child's last change."""
@@ -201,6 +202,11 @@ class AttemptDelegation:
         if omitted := ", ".join(filter(None, (*merge["withheld"], child.change.warning))):
             warning = f"the change of {child.name} ({child.session.id}) was applied without: {omitted}"
             self._report_gaps("to_lead", [warning])
+        if child.run is not None and not merge["is_repeat"]:
+            losses = texts.select_losses(self._services.runs.get_run(child.run.id, None).report.warnings)
+            merge["notes"] = [*merge.get("notes", ()), *losses]
+        for note in merge.get("notes", ()):
+            self._warn(f"when {child.name} was applied: {note}")
         return merge
 
     def _read_limits(self, *, is_unasked: bool, is_unrestricted: bool) -> EditLimits:
@@ -306,7 +312,11 @@ class AttemptDelegation:
             self._has_ended = True
 
     def warn_of_unapplied_work(self) -> None:
-        """Warn about files that a child cannot return, changes that a lead lacks, and remaining conflict markers."""
+        """Warn about work that a child cannot return, changes that a lead lacks, and remaining conflict markers.
+
+        A child first gets back the lead's work that its git commands have removed, so call this before its diff.
+        """
+        self._restore_lead_work()
         try:
             if left := self._exchange.list_left_behind():
                 self._report_gaps("to_lead", [texts.describe_left_behind(left, self._files.home.cwd)])
@@ -318,6 +328,15 @@ class AttemptDelegation:
                     self._warn(f"the change of {child.name} has left conflict markers in {', '.join(paths)}")
         except (OahError, OSError, ValueError) as error:
             self._warn(f"cannot check whether the children's changes were applied: {error}")
+
+    def _restore_lead_work(self) -> None:
+        if (delegated := read_delegated(self._session)) is None:
+            return
+        try:
+            warnings = texts.describe_git_activity(self._exchange.restore_lead_work(delegated["name"]))
+        except (OahError, OSError, ValueError) as error:
+            warnings = [f"cannot check whether the child's git commands have removed the lead's work: {error}"]
+        self._report_gaps("to_lead", warnings)
 
     def _was_warned_of(self, child: Child) -> bool:
         """Return whether an earlier run has already warned about this child's unapplied work.

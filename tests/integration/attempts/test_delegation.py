@@ -19,6 +19,7 @@ from tests.support.agents.scripted_agent import CANCELLED, failure
 from tests.support.harnesses.agent_mail import NOW
 from tests.support.harnesses.api import EPOCH
 from tests.support.harnesses.delegation import OTHER, Player, call_tool, finish_task, start_lead, start_worker
+from tests.support.samples.git_repos import create_repository
 
 pytestmark = pytest.mark.expensive
 
@@ -67,8 +68,9 @@ def test_apply_names_conflicts_and_merges_only_new_work(site):
     child.end(script=edits)
     lead.shell("echo ours > a; rm gone; echo mine > local")
     lead("wait")
-    *listed, _, withheld = (line.rpartition(": ")[2] for line in lead("apply", name="parser").splitlines())
+    *listed, _, withheld, removed = (line.rpartition(": ")[2] for line in lead("apply", name="parser").splitlines())
     assert (listed, withheld) == (["binary", "binary", ".gitignore", "a, gone, local"], ".mcp.json")
+    assert removed == ".gitignore"
     assert lead.read("a") == "<<<<<<< yours\nours\n=======\ntheirs\n>>>>>>> parser\n"
     lead.shell('echo resolved > a; test ! -e .mcp.json; test -z "$(git ls-files)"')
     assert "already applied" in lead("apply", name="parser")
@@ -214,6 +216,19 @@ def test_scripted_child_gets_the_key_but_no_further_rights(site):
         for fields in ({"permissions": "all"}, {"delegate_to": ["codex"]}):
             with pytest.raises(Forbidden):
                 client.create_session(**fields)
+    lead.end()
+
+
+def test_child_starts_in_its_leads_directory_and_its_stash_undoes_nothing(site, tmp_path):
+    top = create_repository(tmp_path / "shop", {"ui/index": b"1\n"})
+    (top / "ui/notes").write_text("mine\n")
+    lead = start_lead(site, permissions="edit", cwd=str(top / "ui"))
+    child = lead.delegate()
+    assert (child.turn.spec.subdirectory, "you start in ui. The top" in child.turn.text) == ("ui", True)
+    child.end(script="git stash -qu; echo 2 >> ui/index")
+    assert "the work in its stashes: stash@{0}" in lead("wait")
+    assert lead("apply", name="parser").endswith("that removal is withheld: ui/notes")
+    assert (lead.read("notes"), lead.read("index")) == ("mine\n", "1\n2\n")
     lead.end()
 
 

@@ -126,6 +126,17 @@ def test_undone_part_stays_undone_until_the_lead_applies_from_the_base(pair, has
     assert (pair.lead.read("a"), pair.is_applied()) == (f"require ptr\n{TEXT}", True)
 
 
+@pytest.mark.parametrize(
+    ("edit", "merged", "conflicts"), [("sed -i '1c mine' a", ["ptr"], ["a"]), ("sed -i '1a mine' a", [], [])]
+)
+def test_edit_near_a_change_counts_as_a_reset_only_if_no_line_is_left(pair, edit, merged, conflicts):
+    pair.task(ADD_POINTER)
+    pair.apply()
+    pair.lead.shell(f"rm ptr; {edit}")
+    merge = pair.apply()
+    assert (merge["merged"], merge["conflicts"]) == (merged, conflicts)
+
+
 def test_user_gets_a_withheld_file_without_the_parts_that_the_lead_has_undone(pair):
     pair.task()
     pair.lead.shell("echo mine > own")

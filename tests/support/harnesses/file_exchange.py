@@ -88,6 +88,7 @@ class Pair:
         baseline = self._changes.begin(session, run, self.kid.place, continues=False)
         exchange.begin_work()
         _ = action() if callable(action) else self.kid.shell(action)
+        self.activity = exchange.restore_lead_work("kid")
         self.whole = baseline.session_diff()
         assert (self.whole.error, self.change.error) == (None, None), self.whole
         self.list_left_behind = exchange.list_left_behind

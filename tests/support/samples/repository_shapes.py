@@ -108,6 +108,12 @@ SHAPES = {
         user="sed -i '$c mine' m.conf",
         files={"m.conf": b"1\n2\n3\n4\nmine\n", "n.conf": b"agent\n2\n3\n4\n5\n"},
         conflicts=("m.conf",),
+        for_child={
+            "agent": "echo B=2 >> n.conf",
+            "files": {"n.conf": LINES.encode()},
+            "conflicts": (),
+            "withheld": ("n.conf",),
+        },
     ),
     "forced-file": Shape(
         committed="echo .env > .gitignore",
@@ -119,6 +125,7 @@ SHAPES = {
         agent="echo text > z.bad",
         user="git config filter.bad.smudge false",
         refusal="external filter 'false' failed",
+        for_child={"refusal": None, "withheld": ("z.bad",)},
     ),
     "new-encoding": Shape(
         agent=r"echo '*.rc working-tree-encoding=UTF-16LE' > .gitattributes; printf 'h\0\n\0' > app.rc",

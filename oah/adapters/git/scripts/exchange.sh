@@ -42,19 +42,133 @@ list_left_behind() {
     xargs -0r -I '{}' find '{}' \( "$@" \) -prune -o ! -type d -newermt "@$since" -print0 | head -zn 20
 }
 
-# Store the pack on standard input in a repository, which is created if necessary.
-store_pack() {
-  { [ -e .git ] || g init -q -b main; } && { [ -z "$1" ] || g index-pack --stdin >/dev/null; }
+# Print the pattern of the filters that convert a file when it is checked out, such as an encryption.
+name_converting_filters() {
+  g config --get-regexp '^filter\..*\.(smudge|process)$' |
+    sed -n '/ cat$/d;/^filter\.lfs\./d;s/^filter\.\([^ ]*\)\.[a-z]* ..*/\1/p' | sed 's/[^[:alnum:]_-]/./g' |
+    paste -sd '|' | sed 's/|/\\|/g;s/^..*/\\(&\\)$/'
 }
 
-# Read the history from the git directory $1 if that has the commit $2, and also copy its refs the first time.
+# Print those paths from standard input that such a filter converts.
+list_converting() {
+  pattern=$(name_converting_filters)
+  [ -z "$pattern" ] || list_filtered "$pattern"
+}
+
+# Print the first files for which the repository has a filter other than LFS. A child gets them as git stores them.
+list_stored_differently() {
+  g config --name-only --get-regexp '^filter\.' | grep -qv '^filter\.lfs\.' || return 0
+  g ls-files -z -- . ':(exclude,attr:filter=lfs)' | list_filtered | sed -zn 1,20p
+}
+
+# Print on a line each whether this is a partial clone and whether its sparse patterns are cones, and then the patterns.
+describe_shape() {
+  if g config --get-regexp '^(remote\..*\.promisor|extensions\.partialclone)$' >/dev/null; then echo true; else echo; fi
+  [ "$(g config --bool core.sparseCheckout)" = true ] || return 0
+  patterns=$(g rev-parse --git-path info/sparse-checkout) && [ -f "$patterns" ] || return 0
+  g config --bool --default false core.sparseCheckoutCone && cat "$patterns"
+}
+
+# Create a repository with the hash function $1, unless there is one. With $2, git accepts that objects are missing.
+create_repository() {
+  [ -e .git ] || g init -q -b main --object-format="$1" || return
+  [ -z "$2" ] || [ -n "$(g remote)" ] || g config remote.lead.promisor true
+}
+
+# Store the pack on standard input. With $1, git accepts that it refers to missing objects.
+store_pack() {
+  g index-pack --stdin ${1:+--promisor} >/dev/null
+}
+
+# Use the sparse patterns on standard input, which are cones if $1 is "true".
+set_sparse() {
+  mkdir -p .git/info && cat > .git/info/sparse-checkout &&
+    g config core.sparseCheckout true && g config core.sparseCheckoutCone "$1"
+}
+
+# Print the files that a sparse checkout leaves out.
+list_skipped() {
+  [ ! -f .git/info/sparse-checkout ] || g ls-files -tz | sed -zn 's/^S //p'
+}
+
+# Let the sparse patterns decide which of the missing files from standard input are checked out. Those in which tree $1
+# differs from the head are always written, because the lead has them.
+settle_sparse() {
+  cat > .git/oah-missing
+  g ls-files -z | select_paths .git/oah-missing | g update-index -z --skip-worktree --stdin &&
+    g sparse-checkout reapply >&2 || return
+  g diff-tree -r -z --name-only --diff-filter=AMT HEAD "$1" | select_paths .git/oah-missing > .git/oah-written
+  (GIT_INDEX_FILE=.git/oah-index; load_tree "$1" && g_whole checkout-index -f -z --stdin < .git/oah-written) &&
+    g ls-files -z | select_paths .git/oah-written | g update-index -z --no-skip-worktree --stdin &&
+    rm -f .git/oah-missing .git/oah-written .git/oah-index.tree
+}
+
+# Print those paths from standard input that the file $1 has too.
+select_paths() {
+  cat - "$1" | sort -z | uniq -zd
+}
+
+# Read the history from the git directory $1 if that has the commit $2.
 borrow_history() {
   rm -f .git/objects/info/alternates
-  g --git-dir="$1" cat-file -e "$2" 2>/dev/null || return 0
+  g -c protocol.allow=never --git-dir="$1" cat-file -e "$2" 2>/dev/null || return 0
   mkdir -p .git/objects/info && printf '%s\n' "$1/objects" > .git/objects/info/alternates || return
   [ ! -f "$1/shallow" ] || cat "$1/shallow" >> .git/shallow
-  [ -e .git/packed-refs ] ||
-    g --git-dir="$1" for-each-ref --format='%(objectname) %(refname)' refs/heads refs/remotes refs/tags > .git/packed-refs
+}
+
+# Repeat here what has happened to the branches and tags of the git directory $1 since the last call.
+# The current branch stays, as does any other that only the child has changed.
+copy_refs() {
+  [ -f .git/objects/info/alternates ] || return 0
+  g --git-dir="$1" for-each-ref --format='%(objectname) %(refname)' refs/heads refs/remotes refs/tags > .git/oah-refs.new ||
+    return
+  if [ ! -e .git/packed-refs ]; then
+    cp .git/oah-refs.new .git/packed-refs
+  else
+    [ -e .git/oah-refs ] || : > .git/oah-refs
+    current=$(g symbolic-ref -q HEAD)
+    sed 's/^[^ ]* //' .git/oah-refs.new > .git/oah-refs.names
+    sed 's/^[^ ]* //' .git/oah-refs | grep -vxFf .git/oah-refs.names | grep -vxF "$current" | sed 's/^/delete /' |
+      g update-ref --no-deref --stdin
+    grep -vxFf .git/oah-refs .git/oah-refs.new | while read -r commit ref; do
+      [ "$ref" = "$current" ] || g update-ref --no-deref "$ref" "$commit"
+    done
+    rm .git/oah-refs.names
+  fi
+  mv .git/oah-refs.new .git/oah-refs
+}
+
+# Record the head, the length of its log, and the existing branches and stashes, for `describe_moves`.
+mark_moves() {
+  g rev-parse HEAD > .git/oah-moves && g reflog show HEAD -- 2>/dev/null | wc -l >> .git/oah-moves &&
+    g for-each-ref --format='%(objectname)' refs/heads >> .git/oah-moves && g stash list --format=%H >> .git/oah-moves
+}
+
+# Print what the child has done in git since then. Each line starts with a word that child_history.py explains.
+describe_moves() {
+  [ -f .git/oah-moves ] || return 0
+  { read -r start; read -r logged; } < .git/oah-moves
+  g cat-file -e "$start" 2>/dev/null || return 0
+  printf 'start %s\nfork %s\n' "$start" "$(g merge-base HEAD "$start" 2>/dev/null)"
+  log=$(g reflog show --format='%H %gs' HEAD -- 2>/dev/null | head -n "-$logged")
+  ! printf '%s\n' "$log" | grep -qE '^[0-9a-f]* (reset|checkout|rebase)' || echo reset
+  g stash list --format='%H %gd (%gs)' | grep -vFf "$(known_commits)" | while read -r stash description; do
+    printf 'stash %s\nshelved %s\n' "$description" "$stash"
+    ! g rev-parse -q --verify "$stash^3" >/dev/null || echo "shelved $stash^3"
+  done
+  for commit in $(printf '%s\n' "$log" | cut -d ' ' -f 1 | sort -u | head -n 50); do
+    g merge-base --is-ancestor "$commit" HEAD 2>/dev/null || echo "shelved $commit"
+  done
+  g for-each-ref --format='%(objectname) %(refname:short)' refs/heads | grep -vFf "$(known_commits)" |
+    while read -r commit branch; do
+      g merge-base --is-ancestor "$commit" HEAD 2>/dev/null || echo "branch $branch"
+    done
+}
+
+# Print the name of a file with the commits that are not the child's work since `mark_moves`.
+known_commits() {
+  { sed 2d .git/oah-moves; cut -d ' ' -f 1 .git/oah-refs 2>/dev/null; } > "$GIT_INDEX_FILE.known"
+  echo "$GIT_INDEX_FILE.known"
 }
 
 # End the history at those of the given commits, and of its earlier ends, that lack a parent.
@@ -141,7 +255,7 @@ forget_own_tree() {
 # Copy commit $1 from the private objects into the repository, which has tree $2 and the child's first files already.
 keep_commit() {
   g rev-list --objects "$1" --not "$2" "$OAH_START_REF^{tree}" -- > "$GIT_INDEX_FILE.objects" &&
-    g pack-objects -q --stdout < "$GIT_INDEX_FILE.objects" | (unset GIT_OBJECT_DIRECTORY; store_pack yes)
+    g pack-objects -q --stdout < "$GIT_INDEX_FILE.objects" | (unset GIT_OBJECT_DIRECTORY; store_pack)
 }
 
 # Run the text $1 of populate_worktree.sh with the git directory $2, if there is anything for it to do.

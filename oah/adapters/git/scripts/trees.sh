@@ -88,11 +88,13 @@ END
 }
 
 # Merge tree $2 into tree $1, from the bases after $5. Print the resulting tree on a line, and then the index entries of
-# the conflicts. Markers call the sides $3 and $4. If $5 is "renormalize", the sides' line endings may differ.
+# the conflicts. Markers call the sides $3 and $4. With "renormalize" in $5, the sides' line endings may
+# differ. With "plain" in $5, the repository's merge drivers are not used.
 merge_trees() (
   ours=$1 theirs=$2 option=--no-renormalize attributes='-text !eol'
   export "GITHEAD_$1=$3" "GITHEAD_$2=$4"
-  [ "$5" != renormalize ] || option=--renormalize attributes=
+  case $5 in *renormalize*) option=--renormalize attributes= ;; esac
+  case $5 in *plain*) attributes="$attributes !merge" ;; esac
   shift 5
   enter_scratch "$attributes" && g_whole read-tree "$ours" || exit
   g_whole -c merge.directoryRenames=false merge-recursive "$option" "$@" -- "$ours" "$theirs" >&2

@@ -32,11 +32,22 @@ class SharedTree(TypedDict):
     blob: str
 
 
+class SparsePatterns(TypedDict):
+    """The content of a checkout's `info/sparse-checkout`, and whether git reads it in cone mode."""
+
+    text: str
+    is_cone: bool
+
+
 class SharedFiles(SharedTree):
     """Everything that a task gets from its lead's directory. Release 0.8.0 wrote only the required keys.
 
     Attributes:
         directory: The lead's subdirectory.
+        starts_in_directory: Whether a new child's agent starts there. Before release 0.10.0, it started at the top.
+        sparse: The lead's patterns, if it has a sparse checkout.
+        is_partial: Whether the lead works in a partial clone, which lacks the content of some files and commits.
+        filtered: Some of the files that the child gets as git stores them, because it lacks their filter.
         head: The lead's commit, or an empty text before the first one.
         history_ends: The blob's commits whose parents it lacks.
         git_directory: The user's repository, from which a child on the same host reads the history and the submodules.
@@ -49,6 +60,10 @@ class SharedFiles(SharedTree):
     """
 
     directory: str
+    starts_in_directory: NotRequired[bool]
+    sparse: NotRequired[SparsePatterns]
+    is_partial: NotRequired[bool]
+    filtered: NotRequired[list[str]]
     head: NotRequired[str]
     branch: NotRequired[str]
     history_ends: NotRequired[list[str]]
@@ -98,6 +113,25 @@ class Delivery:
     has_pointers: bool = False
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GitActivity:
+    """The effects of a child's git commands since it got its lead's files.
+
+    Attributes:
+        restored: The files from which a stash, a reset or a checkout took the lead's work. They have it again.
+        removed: The files that lack the lead's uncommitted work without such a command, as after an edit.
+        stashes: The description of each new stash.
+        branches: The other branches with new commits.
+        has_moved_head: Whether `HEAD` no longer descends from the lead's commit.
+    """
+
+    restored: Sequence[str] = ()
+    removed: Sequence[str] = ()
+    stashes: Sequence[str] = ()
+    branches: Sequence[str] = ()
+    has_moved_head: bool = False
+
+
 class Merge(TypedDict):
     """The paths of an applied change. A worker of release 0.9.0 sends fewer keys.
 
@@ -107,7 +141,7 @@ class Merge(TypedDict):
         reworked: The files in which the lead has undone a part of an earlier merge. That part stays undone.
         restored: The files whose change the lead had reverted, and has now got again.
         filtered: The copies of the replaced files that had content which a filter keeps out of git.
-        recovery: A sentence about an interrupted apply that could not be rolled back completely.
+        notes: Warnings about the lead's own work, such as an interrupted apply that was not rolled back completely.
     """
 
     merged: list[str]
@@ -119,7 +153,7 @@ class Merge(TypedDict):
     added: NotRequired[list[str]]
     deleted: NotRequired[list[str]]
     filtered: NotRequired[list[str]]
-    recovery: NotRequired[str]
+    notes: NotRequired[list[str]]
 
 
 class ChildState(StrEnum):

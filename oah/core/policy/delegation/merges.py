@@ -75,6 +75,7 @@ def summarize_merge(outcome: Outcome, *, reverted: Collection[str]) -> Merge:
     files = [each for each in outcome.files if each.path not in conflicts]
     added = {each.path for each in files if each.change in ("added", "renamed")}
     deleted = {each.old_path or each.path for each in files if each.change in ("deleted", "renamed")}
+    deleted.difference_update(conflicts)
     merged = sorted({*(each.path for each in files), *deleted})
     return Merge(
         merged=merged,
@@ -106,6 +107,16 @@ def list_undone(whole: Sequence[FilePatch], latest: Sequence[FilePatch], edits: 
     """
     by_child, by_lead = ({each.old_path or each.path: each for each in files} for files in (latest, edits))
     return [each.path for each in whole if _is_undone(each, by_child.get(each.path), by_lead.get(each.path))]
+
+
+def list_kept(change: Sequence[FilePatch], edits: Sequence[FilePatch]) -> list[FilePatch]:
+    """Return the files of a change that still have one of its new lines after later edits."""
+    later = {each.old_path or each.path: _count_lines(each) for each in edits}
+    return [
+        each
+        for each in change
+        if any(count > 0 < count + later.get(each.path, Counter())[line] for line, count in _count_lines(each).items())
+    ]
 
 
 def _is_undone(whole: FilePatch, latest: FilePatch | None, edit: FilePatch | None) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from oah.core.model.runs.error_owners import Owner, get_fault
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run, RunKind, RunStatus, StopReason
-from oah.core.model.sessions.delegation import Child, ChildState, Delivery, Merge, SharedFiles
+from oah.core.model.sessions.delegation import Child, ChildState, Delivery, GitActivity, Merge, SharedFiles
 from oah.core.policy.delegation.waits import Deadlock
 from oah.core.policy.monitoring.wait_reasons import WaitReason
 from oah.errors import InvalidRequest
@@ -18,6 +18,8 @@ TIME_IS_UP = "No news in that time, and a child is still at work. Use list, wait
 _MAX_REPLY_CHARACTERS = 20_000
 _MAX_PATCH_BYTES = 10_000
 _MAX_PATHS = 50
+_RESTORED = "a git command of the child took the lead's work out of these files, and that removal is withheld"
+_REMOVED = "the child's change removes the lead's uncommitted work from these files"
 _STATES = {ChildState.ASKING: "waiting for a person's answer", ChildState.WAITING: "waiting for a message"}
 
 
@@ -97,6 +99,8 @@ def describe_unapplied(child: Child) -> str:
 
 def _advise(run: Run) -> str:
     """Tell a lead whether another task for the same child can succeed."""
+    if run.error and run.error.code == "delegation_files":
+        return "Its directory could not be prepared. Unless you can remove that cause, do the task yourself."
     fault = get_fault(run.error.code) if run.error else None
     if fault is None or fault.owner in (Owner.TASK, Owner.WORKER):
         return "To let it continue, delegate to it again."
@@ -163,14 +167,13 @@ def describe_merge(name: str, merge: Merge) -> str:
     if merge["withheld"]:
         paths = _list_paths(merge["withheld"])
         lines.append(
-            "Withheld, as submodules, as files outside your directory, or as files that you may not change without "
-            f"the user's consent (from the repository's top): {paths}"
+            "Withheld, as submodules, as encrypted files, as files outside your directory or sparse checkout, or as "
+            f"files that you may not change without the user's consent (from the repository's top): {paths}"
         )
     if restored := merge.get("restored"):
         lines.append(f"This brought back work that you had reverted in: {_list_paths(restored)}")
     lines += _describe_reworked(merge.get("reworked", ()))
-    if recovery := merge.get("recovery"):
-        lines.append(f"Warning: {recovery}")
+    lines += (f"Warning: {each}" for each in merge.get("notes", ()))
     return "\n".join(lines) or f"Your files already have the change of {name}."
 
 
@@ -214,16 +217,22 @@ def list_gaps(
         "the child lacks these ignored files of the lead": [*missing, *files.get("skipped", ())],
         "the child's submodules are empty or at another commit": delivery.submodules,
         "the child lacks the lead's uncommitted work in these submodules": files.get("changed_submodules", ()),
+        "the child has files such as these as git stores them, because it lacks their filter; "
+        "its edits of encrypted ones are withheld": files.get("filtered", ()),
         "the child must install nothing in the user's Python environment, which may import the lead's code": (
             environments
         ),
     }
     listed = [f"{text}: {_list_paths(paths)}" for text, paths in gaps.items() if paths]
+    if files.get("is_partial"):
+        listed.append("the lead has a partial clone, so the child cannot read older versions of files that it lacks")
     return listed + ["some of the child's Git LFS files are only pointers"] * delivery.has_pointers
 
 
-def brief_child(name: str, files: SharedFiles, delivery: Delivery, gaps: Sequence[str], *, cwd: str) -> str:
-    """Tell a child what its directory has at the start of a task."""
+def brief_child(
+    name: str, files: SharedFiles, delivery: Delivery, gaps: Sequence[str], *, cwd: str, start: str | None = None
+) -> str:
+    """Tell a child what its directory has at the start of a task. Its agent starts in the subdirectory `start`."""
     lines = ["Your directory now has the lead's current commit and files, plus your own unapplied work, uncommitted."]
     if delivery.is_first:
         source = files.get("source")
@@ -232,12 +241,31 @@ def brief_child(name: str, files: SharedFiles, delivery: Delivery, gaps: Sequenc
             f"Your directory {cwd} {place}. HEAD is the lead's commit, and `git status` shows its uncommitted work.",
             "The lead gets no file that git ignores, and no change inside a submodule.",
         ]
-    if directory := files.get("directory"):
-        start = shlex.quote(f"{cwd}/{directory}")
-        lines.append(f"The lead works in {directory}, where the task's paths start, so run `cd {start}` first.")
+    if start:
+        lines.append(f"Like the lead, you start in {start}. The top of the repository is {cwd}.")
+    elif directory := files.get("directory"):
+        path = shlex.quote(f"{cwd}/{directory}")
+        lines.append(f"The lead works in {directory}, where the task's paths start, so run `cd {path}` first.")
     if reworked := files.get("reworked", {}).get(name):
         lines.append(f"The lead has changed or removed some of your earlier lines in: {_list_paths(reworked)}.")
     return " ".join(["[OAH]", *lines, *(f"Note: {each}." for each in gaps)])
+
+
+def describe_git_activity(activity: GitActivity) -> list[str]:
+    """Write the warnings about a child's git commands."""
+    listed = {
+        _RESTORED: activity.restored,
+        _REMOVED: activity.removed,
+        "the child's change lacks the work in its stashes": activity.stashes,
+        "the child's change lacks its commits on these other branches": activity.branches,
+    }
+    warnings = [f"{text}: {_list_paths(names)}" for text, names in listed.items() if names]
+    return warnings + ["the child's HEAD no longer descends from the lead's commit"] * activity.has_moved_head
+
+
+def select_losses(warnings: Sequence[str]) -> list[str]:
+    """Return those warnings of a child's run that concern the lead's own work, and that `apply` repeats."""
+    return [each for each in warnings if each.startswith((_RESTORED, _REMOVED))]
 
 
 def describe_left_behind(paths: Sequence[str], cwd: str) -> str:

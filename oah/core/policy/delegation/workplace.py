@@ -16,6 +16,7 @@ from oah.core.model.sessions.delegation import (
     get_latest_files,
     read_delegated,
 )
+from oah.core.model.sessions.session import Session
 from oah.core.policy.sessions.path_rules import Original
 from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
 
@@ -59,6 +60,13 @@ def offer_files(delegated: Delegated, files: SharedFiles, base: str | None) -> D
     older = [each for each in later[:-_RECENT_TREES] if each["tree"] == base]
     ignored = sorted({*list_copied_paths(delegated), *files.get("ignored", ())})
     return {**delegated, "latest": files, "earlier": [first, *older[-1:], *later[-_RECENT_TREES:]], "ignored": ignored}
+
+
+def find_start_directory(session: Session) -> str | None:
+    """Return the subdirectory in which a child's agent starts. It stays, because a conversation is tied to it."""
+    delegated = read_delegated(session)
+    files = delegated and delegated["files"]
+    return files["directory"] or None if files and files.get("starts_in_directory") else None
 
 
 def list_copied_paths(delegated: Delegated) -> list[str]:
