@@ -92,17 +92,19 @@ def _read_results(
     files: Mapping[str, bytes], stem: str, current: Mapping[str, FilePatch], effect: Sequence[FilePatch]
 ) -> dict[str, str]:
     """Return the object ID of the session's version of each applied file."""
-    sources = {each.path: each.source_id for each in effect}
-    results = {each.path: each.result_id for each in effect}
     with suppress(KeyError, ValueError, TypeError):
         results = {str(path): str(result) for path, result in dict(json.loads(files[f"{stem}.json"])).items()}
         if f"{stem}.sources" not in files:
             return results
+        # A file that started from other content belongs to an earlier task.
         sources = dict(json.loads(files[f"{stem}.sources"]))
-    # A file that started from other content has the user's own edits, or belongs to an earlier task.
-    return {
-        path: each for path, each in results.items() if path in current and current[path].source_id == sources.get(path)
-    }
+        return {
+            path: results[path]
+            for path in results.keys() & current.keys()
+            if current[path].source_id == sources.get(path)
+        }
+    # A file that started from other content than the session's patch has the user's own edits.
+    return {each.path: each.result_id for each in effect if current.get(each.path, each).source_id == each.source_id}
 
 
 def _rebuild(

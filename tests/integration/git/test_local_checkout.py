@@ -1,5 +1,6 @@
 """Applying a session's change never loses the user's own edits."""
 
+import json
 import os
 import re
 import subprocess
@@ -11,9 +12,12 @@ from click.testing import CliRunner
 from oah.cli.commands.work import diffs
 from oah.cli.repositories.local_worktree import LocalWorktree
 from oah.cli.server_access.connection import Connection
+from oah.core.parsing.patch import split_patch
 from oah.errors import Conflict, NotFound
 from tests.support.harnesses.user_checkout import apply_patch
 from tests.support.samples.git_repos import create_repository, git
+
+pytestmark = pytest.mark.expensive
 
 
 @pytest.fixture
@@ -86,6 +90,55 @@ def test_conflict_in_text_does_not_mention_binary_files(change, monkeypatch):
     session = {"id": "ses_1", "worktree": {"repo": str(repo)}, "metadata": {}}
     result = CliRunner().invoke(diffs.apply, ["ses_1"], obj=connect(session, patch))
     assert (result.exit_code, result.stderr) == (1, "error: resolve the conflicts in a\n")
+
+
+@pytest.mark.journey
+def test_command_reports_what_it_wrote_and_can_be_undone(change, monkeypatch):
+    def run(*options):
+        result = CliRunner().invoke(diffs.apply, options, obj=connect({"id": "ses_1", "metadata": {}}, patch))
+        return [line.split()[:: len(line.split()) - 1] for line in result.stdout.splitlines()], result.stderr
+
+    repo, patch = change
+    monkeypatch.chdir(repo)
+    (repo / "gone").unlink()
+    assert run("ses_1") == ([["modified", "a"], ["added", "new"]], "")
+    (repo / "new").unlink()
+    listed, warnings = run("ses_1")
+    assert (listed, "applied work in new, and" in warnings, "apply --from-base ses_1" in warnings) == ([], True, True)
+    assert run("ses_1", "--from-base") == ([["added", "new"]], "")
+    assert run("--undo")[0] == [["restored", "new"]]
+    (repo / "new").write_text("mine\n")
+    refused = CliRunner().invoke(diffs.apply, ["--undo"], obj=connect({}, patch))
+    assert refused.exception.message == "these files have changed since the apply: new"
+    (repo / "new").unlink()
+    run("--undo")
+    assert git(repo, "status", "--short") == " D gone\n"
+
+
+def test_apply_after_a_kill_first_restores_the_files(change):
+    repo, patch = change
+    apply_patch(patch, repo, "ses_1")
+    (repo / ".git/oah-applied/journal/000001-ses_1").rename(repo / ".git/oah-applied/journal/pending")
+    apply_patch(b"", repo, "ses_2")
+    assert git(repo, "status", "--short") == ""
+
+
+@pytest.mark.parametrize("release", ["0.3.0", "0.9.0"])
+def test_follow_up_starts_from_the_record_of_an_earlier_release(change, release):
+    repo, patch = change
+    later = follow_up(repo)
+    git(repo, "apply", "--index", stdin=patch)
+    git(repo, "commit", "-qm", "Apply")
+    (repo / ".git/oah-applied").mkdir()
+    (repo / ".git/oah-applied/ses_1.patch").write_bytes(patch)
+    if release != "0.3.0":
+        results = {each.path: each.result_id for each in split_patch(patch)}
+        (repo / ".git/oah-applied/ses_1.json").write_text(json.dumps(results))
+    (repo / "a").write_text("agent\n2\n3\nmine\n")
+    for _ in range(2):
+        assert apply_patch(later, repo, "ses_1") == []
+        files = {path.name: path.read_text() for path in repo.iterdir() if path.is_file()}
+        assert files == {"a": "second\n2\n3\nmine\n", "gone": "bye\n"}
 
 
 def test_edited_file_is_not_deleted(change):
@@ -171,7 +224,7 @@ def worktree(change):
     return LocalWorktree("ses_1", repo, directory)
 
 
-@pytest.mark.parametrize("committed", [False, True])
+@pytest.mark.parametrize("committed", [pytest.param(False, marks=pytest.mark.journey), True])
 def test_work_counts_as_applied_until_it_changes_again(change, worktree, committed):
     repo, patch = change
     if committed:
@@ -185,6 +238,13 @@ def test_work_counts_as_applied_until_it_changes_again(change, worktree, committ
     assert worktree.list_unapplied() == ["a"]
     worktree.remove()
     assert not worktree.exists() and len(git(repo, "worktree", "list").splitlines()) == 1
+
+
+def test_removal_that_was_not_applied_keeps_the_worktree(change, worktree):
+    repo, patch = change
+    apply_patch(patch, repo, "ses_1")
+    (worktree.directory / "new").unlink()
+    assert worktree.list_unapplied() == ["new"]
 
 
 def test_commits_of_a_deleted_directory_count_until_another_branch_has_them(worktree):

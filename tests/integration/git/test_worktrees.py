@@ -294,3 +294,21 @@ def test_leftover_age_uses_newest_directory(tmp_path: Path) -> None:
     assert at.next_batch(9)[0].age < timedelta(seconds=600)
     os.utime(tmp_path / "homes" / "ws" / "ses_1", (0, time.time() - 4_000))
     assert timedelta(seconds=3_900) < at.next_batch(9)[0].age < timedelta(seconds=4_600)
+
+
+def test_worktree_of_an_unlocked_git_crypt_checkout_finds_the_key(
+    trees: GitWorktrees, repo: Path, tmp_path: Path
+) -> None:
+    (repo / ".git/git-crypt").mkdir()
+    (repo / ".git/git-crypt/key").touch()
+    for name, letters in (("clean", "a-y b-z"), ("smudge", "b-z a-y")):
+        command = f'test -f "$(git rev-parse --git-dir)/git-crypt/key" && tr {letters}'  # The real one looks there too.
+        git(repo, "config", f"filter.git-crypt.{name}", command)
+    git(repo, "config", "filter.git-crypt.required", "true")
+    (repo / ".gitattributes").write_text("*.conf filter=git-crypt\n")
+    (repo / "app.conf").write_text("secret\n")
+    git(repo, "add", "-A")
+    git(repo, "commit", "-qm", "Encrypt")
+    at = tmp_path / "work" / "ses_1"
+    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
+    assert ((at / "app.conf").read_text(), git(at, "status", "--porcelain")) == ("secret\n", "")
