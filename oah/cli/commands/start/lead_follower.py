@@ -60,13 +60,7 @@ class LeadFollower:
             return
         for child in self._client.children(lead["session_id"]):
             if own := [run for run in runs if run["session_id"] == child["session_id"]]:
-                facts = (own[-1]["status"], _describe_total(own))
-                click.echo(f"[{child['name']}] {child['agent']}: {'; '.join(filter(None, facts))}", err=True)
-                warnings = dict.fromkeys(
-                    each for run in own for each in run["warnings"] if each not in lead["warnings"]
-                )
-                for warning in warnings:
-                    click.echo(f"[{child['name']}] warning: {format_cell(warning)}", err=True)
+                _print_child(child, own, lead)
         if total := _describe_total([lead, *runs]):
             click.echo(f"the lead and its children: {total}", err=True)
 
@@ -99,6 +93,18 @@ class LeadFollower:
         except Exception as error:  # noqa: BLE001 - the calling thread raises it
             self._events.put((follower, error))
         self._events.put((follower, None))
+
+
+def _print_child(child: documents.Child, runs: list[documents.Run], lead: documents.Run) -> None:
+    facts = (runs[-1]["status"], _describe_total(runs))
+    lines = [f"{child['agent']}: {'; '.join(filter(None, facts))}"]
+    warnings = dict.fromkeys(each for run in runs for each in run["warnings"] if each not in lead["warnings"])
+    lines += (f"warning: {format_cell(each)}" for each in warnings)
+    # A lead's run cannot warn of the work that a child has saved only after a cancel.
+    if child["unapplied"] and not any(each.endswith(child["session_id"]) for each in lead["warnings"]):
+        lines.append(f"its work was not applied; get it with: oah session apply --unapplied {child['session_id']}")
+    for line in lines:
+        click.echo(f"[{child['name']}] {line}", err=True)
 
 
 def _describe_total(runs: list[documents.Run]) -> str:
