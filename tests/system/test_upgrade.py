@@ -338,7 +338,7 @@ def test_lead_applies_a_childs_later_tasks_after_a_rollback(release, site, short
     finish_task(lead, "echo 5 >> file")
     lead("apply", name="parser")
     assert lead.read("file") == "1\n2\n3\n4\n5\n"
-    assert b"+mine" in site.client.session_diff("ses_2"), "the release's apply would undo the lead's edit"
+    assert b"+mine" not in site.client.session_diff("ses_2"), "the child's whole change has the lead's edit"
     lead.end()
 
 
