@@ -6,7 +6,7 @@ from fastapi import FastAPI
 
 from oah.api.console.site import install_console
 from oah.api.openapi.browser import install_docs
-from oah.api.routes.admin import access, logins, secrets, usage
+from oah.api.routes.admin import access, erasures, logins, secrets, usage
 from oah.api.routes.failures import dead_letters, jobs, problems, requeue
 from oah.api.routes.forges import changes, repositories, watches
 from oah.api.routes.messaging import bus, mailbox_subscriptions, mailboxes, messages, session_messages, webhooks
@@ -28,6 +28,7 @@ from oah.api.routes.work import (
 ROUTERS = (
     health.router,
     sessions.router,
+    erasures.router,
     submit.router,
     requeue.router,
     runs.router,

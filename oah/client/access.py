@@ -83,8 +83,8 @@ class AccessCalls(ClientBase):
 
         Args:
             id_or_name: ID or name of the workspace.
-            **changes: Any keyword option of `create_workspace`, `answers`, `worktree`, `allowed_hosts`, or `defaults`
-                with the fields of new sessions. None clears a setting.
+            **changes: Any keyword option of `create_workspace`, `answers`, `worktree`, `allowed_hosts`,
+                `idle_session_days`, or `defaults` with the fields of new sessions. None clears a setting.
 
         Returns:
             The updated workspace.

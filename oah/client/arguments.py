@@ -7,7 +7,7 @@ from typing import Any, Literal, TypedDict
 from uuid import UUID
 
 from oah.client.encoding import Ref
-from oah.core.options import RunOptions, SessionOptions
+from oah.core.options import Attachment, RunFields, SessionOptions
 
 OnBusy = Literal["enqueue", "reject", "interrupt", "rollback", "steer"]
 _Duration = timedelta | float | None
@@ -21,6 +21,7 @@ class RunFilters(TypedDict, total=False):
     status: str | Sequence[str] | None
     workspace: Ref | None
     session: Ref | None
+    key: str | None
     parent: Ref | None
     error_code: str | None
     recovery_state: str | None
@@ -48,7 +49,13 @@ class SessionArguments(SessionOptions, total=False):
     wake: str | None
 
 
-class ExecuteOptions(SessionArguments, RunOptions, total=False):
+class RunArguments(RunFields, total=False):
+    """The further run fields of `Client.submit`."""
+
+    attachments: Sequence[Attachment | Path | bytes]
+
+
+class ExecuteOptions(SessionArguments, RunArguments, total=False):
     """The arguments of `Client.create_session` and `Client.submit` that `Client.execute` accepts."""
 
     session_metadata: Mapping[str, Any] | None

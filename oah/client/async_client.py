@@ -59,6 +59,8 @@ class AsyncClient:
     create_session = awaitable(Client.create_session)
     sessions = awaitable(Client.sessions)
     session = awaitable(Client.session)
+    erase = awaitable(Client.erase)
+    erasure = awaitable(Client.erasure)
     update_session = awaitable(Client.update_session)
     close_session = awaitable(Client.close_session)
     reopen_session = awaitable(Client.reopen_session)

@@ -26,7 +26,8 @@ import httpx
 
 from oah.client.access import AccessCalls
 from oah.client.agent_messages import AgentMessageCalls
-from oah.client.arguments import ExecuteOptions, OnBusy, RunFilters
+from oah.client.arguments import ExecuteOptions, OnBusy, RunArguments, RunFilters
+from oah.client.attachments import FileCalls, encode_attachments
 from oah.client.base import format_timestamp, omit_none, quote_id, reject_unknown, to_seconds
 from oah.client.bus import BusCalls
 from oah.client.callbacks import Callbacks, OnQuestion, OnRestart, OnText
@@ -41,10 +42,8 @@ from oah.client.patience import TIMEOUT_MESSAGE, Budget, compute_deadline, use_b
 from oah.client.pauses import PauseCalls
 from oah.client.pools import PoolCalls
 from oah.client.repositories import RepositoryCalls
-from oah.client.results import ResultCalls
 from oah.client.schedules import ScheduleCalls
 from oah.client.sent_requests import SentRequests
-from oah.client.sessions import SessionCalls
 from oah.client.sse import RUN_END_EVENTS, Event, SseFrame, decode_event, follow_frames
 from oah.client.steps import StepCalls
 from oah.client.terminal import TerminalCalls
@@ -93,7 +92,7 @@ class SubmitItem(RunOptions, total=False):
 
 
 class Client(
-    SessionCalls,
+    FileCalls,
     AccessCalls,
     WebhookCalls,
     DeadLetterCalls,
@@ -101,7 +100,6 @@ class Client(
     StepCalls,
     RepositoryCalls,
     ChangeCalls,
-    ResultCalls,
     TerminalCalls,
     MailboxCalls,
     AgentMessageCalls,
@@ -174,7 +172,7 @@ class Client(
         command: bool = False,
         metadata: Mapping[str, Any] | None = None,
         idempotency_key: str | UUID | None = None,
-        **options: Unpack[RunOptions],
+        **options: Unpack[RunArguments],
     ) -> documents.SubmitReceipt:
         """Submit a run to a session.
 
@@ -200,11 +198,10 @@ class Client(
                 workspace or deployment.
             on_busy: `enqueue` (default), `reject`, `interrupt`, `rollback` or `steer`.
             parent_run_id: ID of the parent run.
-            command: Allow an agent command such as `/compact`. Otherwise such input fails the run with
-                `command_refused` or is sent as plain text.
+            command: Allow an agent command such as `/compact`. Otherwise such input is sent as plain text.
             metadata: JSON data to store with the run.
             idempotency_key: Key that makes repeated requests return the first result. Generated if omitted.
-            **options: Further run fields, named as in the HTTP API.
+            **options: Further run fields, named as in the HTTP API. `attachments` also takes `Path` and `bytes`.
 
         Returns:
             The run's `id`, `session_id`, `status` and `position`, and whether the request was `replayed`.
@@ -235,7 +232,7 @@ class Client(
             command=command or None,
             metadata=metadata,
             **fields,
-            **options,
+            **encode_attachments(self, session_id, options),
         )
         headers = {"idempotency-key": idempotency_key or new_idempotency_key()}
         if isinstance(session_id, KeyedSession):
@@ -425,7 +422,8 @@ class Client(
             limit: Maximum number of results. Defaults to all.
             **filters: Any of `status`, `workspace`, `session`, `parent`, `error_code`, `recovery_state`, `run_class`,
                 `created_after`, `actor`, `pool`, `worker` and the session's `cwd`, or `agent`, `label`, `since` and
-                `until` as in `sessions`. An unknown filter is ignored with an `ApiWarning`.
+                `until` as in `sessions`. `key` lists a session key's runs across rewinds, and marks the `dropped` ones.
+                An unknown filter is ignored with an `ApiWarning`.
 
         Returns:
             The runs, newest first.

@@ -212,6 +212,51 @@ class SessionCalls(ClientBase):
         params = omit_none(cancel="true" if cancel else None, keep_agent="true" if keep_agent else None) or None
         return self._fetch(documents.Session, "DELETE", f"/v1/sessions/{quote_id(session_id)}", params=params)
 
+    def erase(
+        self,
+        session_id: Ref | None = None,
+        *,
+        key: str | UUID | None = None,
+        labels: Mapping[str, str] | None = None,
+        workspace: Ref | None = None,
+        cancel: bool = False,
+        dry_run: bool = False,
+    ) -> documents.Erasure:
+        """Delete sessions with their runs, events, messages, files and children. This cannot be undone.
+
+        Give exactly one of `session_id`, `key` and `labels`. The API key needs the `operate` scope.
+
+        Args:
+            session_id: ID of one session.
+            key: Erase every session that has had this key.
+            labels: Erase the sessions with all these labels, and the other sessions of their keys.
+            workspace: Name or ID of the workspace. Defaults to the API key's workspace.
+            cancel: Cancel their queued and active runs.
+            dry_run: Only return what would be erased.
+
+        Returns:
+            The erasure. If its state is `erasing`, it finishes by itself. `kept_forks` names the copies that remain.
+
+        Raises:
+            Conflict: `session_busy` if a run has not finished and `cancel` is false.
+            NotFound: If no session matches.
+        """
+        body = omit_none(session_id=session_id, key=key, labels=labels, workspace=workspace)
+        return self._fetch(
+            documents.Erasure, "POST", "/v1/erasures", body=body | {"cancel": cancel, "dry_run": dry_run}
+        )
+
+    def erasure(self, erasure_id: Ref) -> documents.Erasure:
+        """Get an erasure.
+
+        Args:
+            erasure_id: ID of the erasure.
+
+        Returns:
+            The erasure and its state.
+        """
+        return self._fetch(documents.Erasure, "GET", f"/v1/erasures/{quote_id(erasure_id)}")
+
     def reopen_session(self, session_id: Ref) -> documents.Session:
         """Let a closed session accept runs again. An open session is left as it is.
 

@@ -133,12 +133,17 @@ class SessionOptions(TypedDict):
     messages_from: NotRequired[Annotated[Literal["workspace", "related"], "The agents that may message the session."]]
 
 
-class RunOptions(TypedDict):
+class RunFields(TypedDict):
     """Further fields of a run. Declare each as `NotRequired[Annotated[TYPE, DESCRIPTION]]`."""
 
     publish: NotRequired[Annotated[PublishOptions, "How to publish the session's change."]]
-    attachments: NotRequired[Annotated[list[Attachment], "Files sent with the input."]]
     output_schema: NotRequired[Annotated[dict[str, Any], "JSON Schema that the reply must satisfy."]]
     model_timeout_seconds: NotRequired[Annotated[float, "Maximum duration of a model call."]]
     max_tokens: NotRequired[Annotated[int, "Limit on input plus output tokens, including child runs."]]
     max_cost_usd: NotRequired[Annotated[float, "Limit on the cost in US dollars, including child runs."]]
+
+
+class RunOptions(RunFields):
+    """Further fields of a run, as they are stored. The SDK takes attachments in more forms."""
+
+    attachments: NotRequired[Annotated[list[Attachment], "Files sent with the input."]]

@@ -77,10 +77,15 @@ class SessionDirectoryCleaner(Protocol):
         """Return the next batch of directories, restarting the scan at its end. Empty if none exist. Never raises."""
         ...
 
-    def remove(self, session_id: SessionId) -> bool:
+    def list_all(self) -> Sequence[SessionId]:
+        """Return every session that has a directory here. Never raises."""
+        ...
+
+    def remove(self, session_id: SessionId, *, discards_work: bool = False) -> bool:
         """Remove a session's home and working directory without following symlinks.
 
-        A worktree with changes is kept. Returns False if nothing existed or something remains. Never raises.
+        A worktree with changes is kept, unless `discards_work` is set. Returns False if nothing existed or something
+        remains. Never raises.
         """
         ...
 

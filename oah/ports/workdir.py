@@ -128,8 +128,14 @@ class Snapshots(Protocol):
         """
         ...
 
-    def collect(self, session: Session, window: timedelta | None, *, dry_run: bool = False) -> int:
-        """Delete a session's expired snapshots, as its next save would, and return their number.
+    def find_inherited(self, session_id: SessionId) -> str | None:
+        """Return the key of the snapshot with which a fork began, if it still has that snapshot."""
+        ...
+
+    def collect(
+        self, session: Session, window: timedelta | None, *, keep: str | None = None, dry_run: bool = False
+    ) -> int:
+        """Delete a session's expired snapshots other than `keep`, and return their number.
 
         Raises Conflict `snapshot_unavailable` if the current snapshot is incomplete. A run then needs the older ones.
         """

@@ -93,6 +93,12 @@ class ExecRecords:
                 return True
         return os.path.exists(self._directory / f"{run_id}.typed")
 
+    def remove(self, session_id: str) -> None:
+        """Delete a session's records as far as possible."""
+        for path in (self._directory / session_id, *self._directory.glob(f"{session_id}.*")):
+            with suppress(OSError):
+                path.unlink()
+
     def exist(self) -> bool:
         """Return whether any session was recorded."""
         return self._directory.is_dir()

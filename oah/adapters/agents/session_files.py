@@ -51,6 +51,12 @@ def remove_tree(root: str, name: str) -> None:
         shutil.rmtree(last, ignore_errors=True, dir_fd=parent)
 
 
+def rename_file(root: str, name: str, new_name: str) -> None:
+    """Rename a file within its directory, in place of any other file. This is an operation for `Tree.call`."""
+    with open_parent(root, name) as (parent, last):
+        os.rename(last, PurePath(new_name).name, src_dir_fd=parent, dst_dir_fd=parent)
+
+
 class SessionFiles:
     """The directories of one agent. `sandbox` is None if isolation is turned off."""
 

@@ -60,17 +60,19 @@ class DirectoryCleanup:
     def next_batch(self, limit: int) -> Sequence[SessionDirectory]:
         """Return the next `limit` sessions that have directories, rescanning after each full cycle."""
         if not self._pending:
-            self._homes = {
-                each: root / each for root in _list_workspace_dirs(self.homes) for each in _list_sessions(root)
-            }
-            self._pending = sorted({*self._homes, *_list_sessions(self.work)}, reverse=True)
+            self._pending = self.list_all()
         chosen, self._pending = self._pending[-limit:], self._pending[:-limit]
         return [SessionDirectory(each, self._age(each)) for each in reversed(chosen)]
 
-    def remove(self, session_id: SessionId) -> bool:
+    def list_all(self) -> list[SessionId]:
+        """Return the sessions that have directories or records of them, newest first."""
+        self._homes = {each: root / each for root in _list_workspace_dirs(self.homes) for each in _list_sessions(root)}
+        return sorted({*self._homes, *_list_sessions(self.work)}, reverse=True)
+
+    def remove(self, session_id: SessionId, *, discards_work: bool = False) -> bool:
         """Mark a session's directories for deletion and return whether any were removed.
 
-        Nothing is removed if its worktree has unsaved work.
+        Nothing is removed if its worktree has unsaved work, unless `discards_work` is set.
         """
         if not _is_session(session_id):
             return False
@@ -82,13 +84,10 @@ class DirectoryCleanup:
         work, home = self.work / session_id, self._homes.get(session_id)
         done = _try_mark_for_deletion(baseline_directory(self.work, session_id))
         if self.worktrees.read_metadata(work) is not None:
-            reason = self.worktrees.remove(work)
-            if reason is not None:
-                if self._kept.get(session_id) != reason:
-                    log.warning("keeping worktree %s of a closed session: %s", work, reason)
-                    self._kept[session_id] = reason
+            if discards_work:  # Git then finds no work to keep.
+                _try_mark_for_deletion(work)
+            if not (self._remove_worktree(session_id, work) or discards_work):
                 return False
-            self._kept.pop(session_id, None)
             done = True
         moved = [path for path in (work, home) if path is not None and _try_mark_for_deletion(path)]
         for directory in filter(None, (work, home)):
@@ -96,7 +95,18 @@ class DirectoryCleanup:
         with contextlib.suppress(OSError):
             discard(temporary_directory(self.homes, session_id))
             discard(session_root(self.homes, session_id))
+        if discards_work:
+            return not any(path is not None and os.path.lexists(path) for path in (work, home))
         return done or bool(moved)
+
+    def _remove_worktree(self, session_id: SessionId, work: Path) -> bool:
+        reason = self.worktrees.remove(work)
+        if reason is None:
+            self._kept.pop(session_id, None)
+        elif self._kept.get(session_id) != reason:
+            log.warning("keeping worktree %s of a closed session: %s", work, reason)
+            self._kept[session_id] = reason
+        return reason is None
 
     def _age(self, session_id: SessionId) -> timedelta:
         """Return the time since either the home or the working directory was last modified."""

@@ -313,7 +313,7 @@ class DirectoryHomes:
         )
         self._recent.add(saved.key, saved.snapshot)
         if trees.store.is_listed:  # Otherwise the leader collects, so that a save costs the same in a long session.
-            self._collect(trees, state, snapshots=True)
+            self._collect(trees, state, snapshots=session.key is None)  # Only the leader knows a last good state.
         return self._apply_snapshot(session, state, saved)
 
     def _apply_snapshot(self, session: Session, state: SessionHome, saved: SavedSnapshot) -> SessionHome:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import stat
@@ -13,7 +14,8 @@ from pathlib import Path
 
 from oah.adapters.homes.snapshots.scan import Entry, TreeTooLarge, compile_globs, is_git_lock, walk
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.core.model.storage.home import HomeRules
+from oah.core.model.storage.home import MOVES_FILE, HomeRules
+from oah.files.confined import Tree
 
 _WITHOUT_LOCKS = ("node_modules", ".venv", "objects")
 """Large directories that need not be searched."""
@@ -83,7 +85,12 @@ def relocate_home(home: Path, moves: Mapping[str, str], rules: HomeRules) -> Non
     moves = {old: new for old, new in moves.items() if old != new}
     if not moves:
         return
-    for name, mode in reversed([(entry.path, entry.status.st_mode) for entry in walk(home)]):
+    entries = [(entry.path, entry.status.st_mode) for entry in walk(home)]
+    logs = (home / name for name, mode in entries if stat.S_ISREG(mode) and name.endswith(".jsonl"))
+    has_earlier_moves = any(name == MOVES_FILE for name, _ in entries)
+    if (rules.transcripts or rules.relocate) and (has_earlier_moves or any(_mentions(path, moves) for path in logs)):
+        _record_moves(home, moves)
+    for name, mode in reversed(entries):
         path = home / name
         if stat.S_ISREG(mode) and any(fnmatchcase(name, pattern) for pattern in rules.rebuilt):
             path.unlink()
@@ -91,6 +98,23 @@ def relocate_home(home: Path, moves: Mapping[str, str], rules: HomeRules) -> Non
             fnmatchcase(name, each) and name.count("/") == each.count("/") for each in (".gitconfig", *rules.relocate)
         ):
             _relocate(path, mode, moves)
+
+
+def _mentions(path: Path, moves: Mapping[str, str]) -> bool:
+    """Return whether a file names one of the former paths."""
+    with contextlib.suppress(OSError), path.open("rb") as file:
+        return any(os.fsencode(old) in line for line in file for old in moves)
+    return False
+
+
+def _record_moves(home: Path, moves: Mapping[str, str]) -> None:
+    """Leave the moves to the agent's driver, which knows the positions in a transcript that must stay valid."""
+    status = home.stat()
+    file = Tree(home, (None, None)).file(MOVES_FILE)
+    earlier: list[object] = []
+    with contextlib.suppress(OSError, ValueError, TypeError, RecursionError), file.open() as opened:
+        earlier = list(json.loads(opened.read(_MAX_SCRIPT_BYTES)))
+    Tree(home, (status.st_uid, status.st_gid)).file(MOVES_FILE).replace(json.dumps([*earlier, moves]).encode())
 
 
 def _relocate(path: Path, mode: int, moves: Mapping[str, str]) -> None:

@@ -265,6 +265,7 @@ _MAINTENANCE = (
         kind=of("run", "message", "outbox", "poison"),
         what=of("added", "evicted", "redriven", "purged"),
     ),
+    gauge("oah_erasures_unfinished", "Erasures that still have data to delete (leader)"),
     gauge("oah_jobs_queued", "Maintenance jobs waiting to start (leader)"),
     gauge("oah_jobs_running", "Maintenance jobs in progress (leader)"),
     counter(

@@ -37,6 +37,7 @@ WORKSPACE_CHANGES = frozenset(
         "answers",
         "runs_per_minute",
         "runs_burst",
+        "idle_session_days",
         "worktree",
         "defaults",
         "allowed_hosts",

@@ -26,6 +26,12 @@ LOOKUP_INDEXES = {
     "ix_sessions_labels": f"sessions USING gin (labels) WITH (fastupdate = off) WHERE {HAS_LABELS}",
     "ix_sessions_id_suffix": f"sessions (right(id, {ID_SUFFIX_LENGTH}))",
     "ix_runs_id_suffix": f"runs (right(id, {ID_SUFFIX_LENGTH}))",
+    # A key's history and its erasure need these on SQLite too, where a migration creates them.
+    "ix_sessions_key": "sessions (caller_key, workspace_id) WHERE caller_key IS NOT NULL",
+    "ix_sessions_forked_from": "sessions ((home ->> 'forked_from')) WHERE home ->> 'forked_from' IS NOT NULL",
+    "ix_dead_letters_session_id": "dead_letters (session_id) WHERE session_id IS NOT NULL",
+    "ix_idempotency_keys_run_id": "idempotency_keys (run_id)",
+    "ix_worker_commands_run_id": "worker_commands (run_id) WHERE run_id IS NOT NULL",
 }
 """The definition of each index. It starts with the table's name, which the builder qualifies with the schema."""
 

@@ -266,6 +266,9 @@ class WorkspaceChanges(Body):
     worktree: WorktreeBody | None = Field(default=None, description="Git worktree to work in.")
     defaults: SessionDefaults | None = Field(default=None, description="Replaces the default fields of new sessions.")
     allowed_hosts: HostList | None = Field(default=None, description="The most that any of its sessions may reach.")
+    idle_session_days: int | None = Field(
+        default=None, description="Days without a run after which a session closes, even if it has files."
+    )
 
 
 class ReservationBody(Body):

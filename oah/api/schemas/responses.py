@@ -422,6 +422,7 @@ def workspace_document(workspace: Workspace) -> documents.Workspace:
         "max_queued_runs": workspace.max_queued_runs,
         "runs_per_minute": workspace.runs_per_minute,
         "runs_burst": workspace.runs_burst,
+        "idle_session_days": workspace.idle_session_days,
         "recovery_strategy": workspace.recovery_strategy,
         "recovery_max_attempts": workspace.recovery_max_attempts,
         "answers": [dict(rule) for rule in workspace.answers],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
+from datetime import timedelta
 
 from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.blobs import choose_request_map, open_blobs
@@ -12,9 +13,12 @@ from oah.controller.config import ControllerConfig, build_retention_rules
 from oah.ports.telemetry import NullTelemetry
 from oah.runtime.duties import UPKEEP, Duty, DutyThread
 from oah.services.maintenance.dead_letter_sweep import DeadLetterEvictor, PoisonSweep
+from oah.services.maintenance.erasure import Eraser
 from oah.services.maintenance.retention import RetentionPruner
 from oah.services.maintenance.retention_pace import PacedRetention
 from oah.settings import Settings
+
+_ERASE_EVERY = timedelta(seconds=5)
 
 
 @contextmanager
@@ -57,7 +61,17 @@ def declare_retention_duties(resources: ProcessResources, rules: ControllerConfi
     prune = PacedRetention(pruner, resources.clock, telemetry, rules.prune_every)
     move_poison = PoisonSweep(store.dead_letters, broker)
     evict = DeadLetterEvictor(store.dead_letters, broker, telemetry, rules.dead_letters)
+    eraser = Eraser(
+        store=store, broker=broker, blobs=resources.blobs, clock=resources.clock, ids=resources.ids, telemetry=telemetry
+    )
     return [
+        Duty(
+            "finish_erasures",
+            lambda _: eraser.advance_all(),
+            every=_ERASE_EVERY,
+            thread=DutyThread("erase"),
+            on_loss=eraser.clear,
+        ),
         Duty("prune_records", prune, every=rules.prune_every, thread=DutyThread("prune"), on_loss=prune.clear),
         Duty("move_poison_values", lambda _: move_poison(), every=rules.audit_every, thread=UPKEEP),
         Duty(

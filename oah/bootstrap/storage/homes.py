@@ -19,7 +19,8 @@ from oah.core.policy.maintenance.retention import get_home_retention
 from oah.core.policy.storage.snapshots import needs_disk_space
 from oah.ports.homes import Homes
 from oah.ports.spare_directories import SpareDirectories
-from oah.services.maintenance.home_cleanup import HomeCleanup
+from oah.runtime.exec_records import ExecRecords
+from oah.services.maintenance.home_cleanup import ErasedHomeCleanup, HomeCleanup
 from oah.settings import Settings
 from oah.worker.capacity.disk_eviction import DiskEviction
 
@@ -80,7 +81,7 @@ def build_local_home_cleanup(resources: ProcessResources) -> Callable[[], int]:
     return local if shared is None else lambda: local() + shared()
 
 
-def build_shared_home_cleanup(resources: ProcessResources) -> HomeCleanup | None:
+def build_shared_home_cleanup(resources: ProcessResources) -> Callable[[], int] | None:
     """Build the cleanup service for shared directories, or return None if none are configured."""
     if resources.settings.homes_dir is None:
         return None  # without probing the sandbox
@@ -92,6 +93,9 @@ def build_shared_home_cleanup(resources: ProcessResources) -> HomeCleanup | None
     )
 
 
-def _build_cleanup(resources: ProcessResources, cleaner: DirectoryCleanup) -> HomeCleanup:
+def _build_cleanup(resources: ProcessResources, cleaner: DirectoryCleanup) -> Callable[[], int]:
     retention = get_home_retention(build_retention_rules(resources.settings))
-    return HomeCleanup(resources.store.retention, cleaner, resources.telemetry, retention)
+    expired = HomeCleanup(resources.store.retention, cleaner, resources.telemetry, retention)
+    forget = ExecRecords(resources.settings.data_dir).remove
+    erased = ErasedHomeCleanup(resources.store.erasures, cleaner, resources.telemetry, forget)
+    return lambda: erased() + expired()

@@ -11,14 +11,15 @@ import os
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 from urllib.parse import urlsplit
 
 import click
 
 from oah.cli.errors import print_warning
+from oah.cli.server_access.session_keys import find_by_key
 from oah.core.parsing.masking import mask_url
 from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest
@@ -131,6 +132,10 @@ def read_admin_key(data_dir: Path) -> str | None:
     except OSError:
         return None
     return text or None
+
+
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
 
 
 class Connection:
@@ -246,7 +251,21 @@ def _open_client(url: str, key: str | None) -> Client:
     return Client(url, key, retries=RETRIES)
 
 
-pass_connection = click.make_pass_decorator(Connection, ensure=True)
+pass_plain_connection = click.make_pass_decorator(Connection, ensure=True)
+"""Passes the connection to a command that resolves a session key itself."""
+
+
+def pass_connection(command: Callable[Concatenate[Connection, _P], _R]) -> Callable[_P, _R]:
+    """Pass the connection to a command. If its session is named by a key, pass that session's ID instead."""
+
+    @wraps(command)
+    def resolve(connection: Connection, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+        for name in ("session_id", "session"):
+            if isinstance(text := kwargs.get(name), str) and not (kwargs.get("direct") or text.startswith("ses_")):
+                kwargs[name] = find_by_key(connection.client, text, kwargs.get("workspace")) or text
+        return command(connection, *args, **kwargs)
+
+    return pass_plain_connection(resolve)
 
 
 def get_cli_actor() -> str:

@@ -146,6 +146,7 @@ from oah.core.documents.runs import (
 from oah.core.documents.scalars import RunStatus, Timestamp
 from oah.core.documents.sessions import (
     ApiKey,
+    Erasure,
     Hold,
     Home,
     LastRun,
@@ -165,6 +166,7 @@ from oah.core.documents.system import FieldError, Health, Problem, Readiness
 from oah.core.options import Attachment, McpServer, PublishOptions, RepositoryOptions
 
 __all__ = [
+    "Erasure",
     "Child",
     "McpResponse",
     "Activity",

@@ -168,6 +168,7 @@ class ListedRun(Run):
     """A run in a list. Long input is shortened."""
 
     agent: Annotated[str | None, "Agent profile of the run's session."]
+    dropped: NotRequired[Annotated[bool, "With the filter `key`: whether a rewind has removed this turn."]]
 
 
 class RunDetail(Run):

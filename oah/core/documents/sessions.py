@@ -127,6 +127,7 @@ class Workspace(TypedDict):
     max_queued_runs: Annotated[int | None, "Limit on queued runs."]
     runs_per_minute: Annotated[int | None, "Rate limit for submits."]
     runs_burst: Annotated[int | None, "Number of submits allowed at once."]
+    idle_session_days: Annotated[int | None, "Days without a run after which a session closes, even if it has files."]
     recovery_strategy: Annotated[str | None, "Action for runs that lose their worker."]
     recovery_max_attempts: Annotated[int | None, "Limit on recoveries per run."]
     answers: Annotated[list[dict[str, Any]], "Rules that answer agents' questions automatically."]
@@ -181,3 +182,20 @@ class PoolReservation(TypedDict):
     pool: Annotated[str, "Name of the worker pool."]
     workspaces: Annotated[list[str], "Names of the workspaces; empty if the pool is open to all."]
     other_sessions: Annotated[int, "Open sessions that other workspaces created before the reservation."]
+
+
+class Erasure(TypedDict):
+    """The deletion of sessions with everything that they contain."""
+
+    id: Annotated[str | None, "Erasure ID, or null for a dry run."]
+    workspace_id: Annotated[str, "ID of the workspace."]
+    state: Annotated[
+        Literal["planned", "erasing", "erased"], "`erased` once the database and the blob store are clean."
+    ]
+    session_ids: Annotated[list[str], "The selected sessions, and those that their agents have created."]
+    run_count: Annotated[int, "Number of their runs."]
+    unfinished_run_ids: Annotated[list[str], "In a dry run, the runs that only `cancel` lets an erasure end."]
+    kept_forks: Annotated[list[str], "The forks that keep a copy of the conversation. Erase them separately."]
+    created_by: Annotated[str | None, "Actor that started the erasure."]
+    created_at: Annotated[Timestamp | None, "When the erasure started."]
+    finished_at: Annotated[Timestamp | None, "When it finished."]

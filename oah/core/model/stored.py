@@ -11,12 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field, fields
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, ClassVar, Protocol, TypeVar
 
-if TYPE_CHECKING:
-    from _typeshed import DataclassInstance
 
-_Record = TypeVar("_Record", bound="DataclassInstance")
+class _Dataclass(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+_Record = TypeVar("_Record", bound=_Dataclass)
 
 RESTRICTION_PREFIXES = ("allowed_", "denied_", "max_", "require_")
 UNKNOWN_RESTRICTIONS = "unknown_restrictions"
@@ -77,7 +79,7 @@ def pick(document: Mapping[str, Any], keys: Container[str]) -> dict[str, Any]:
     return {name: value for name, value in document.items() if name in keys}
 
 
-def list_fields(kind: type[DataclassInstance]) -> frozenset[str]:
+def list_fields(kind: type[_Dataclass]) -> frozenset[str]:
     """Return the keys of the documents that store a dataclass."""
     return frozenset(each.name for each in fields(kind))
 

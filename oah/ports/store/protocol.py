@@ -42,6 +42,7 @@ from oah.ports.store.fleet.cordons import CordonStore
 from oah.ports.store.fleet.rollouts import RolloutStore
 from oah.ports.store.fleet.scaling import ScalingStore
 from oah.ports.store.maintenance.dead_letters import DeadLetterStore
+from oah.ports.store.maintenance.erasures import ErasureStore
 from oah.ports.store.maintenance.jobs import JobStore
 from oah.ports.store.maintenance.requeue import RequeueStore
 from oah.ports.store.maintenance.retention import RetentionStore
@@ -438,8 +439,16 @@ class SessionStore(Protocol):
         """
         ...
 
-    def has_expired_runs(self, session_id: SessionId) -> bool:
-        """Return whether retention has deleted any of a session's runs."""
+    def find_last_completed(self, session_id: SessionId) -> RunId | None:
+        """Return the run of a session that has completed last."""
+        ...
+
+    def has_lost_history(self, session_id: SessionId) -> bool:
+        """Return whether a session's first run has expired, so that its last completed one may have too."""
+        ...
+
+    def list_conversation(self, workspace_id: WorkspaceId, key: str) -> list[Session]:
+        """Return all sessions that have had a key, oldest first."""
         ...
 
     def is_submitted(self, workspace_id: WorkspaceId, idempotency_key: str) -> bool:
@@ -620,6 +629,8 @@ class Store(Protocol):
     def problems(self) -> ProblemStore: ...
     @property
     def jobs(self) -> JobStore: ...
+    @property
+    def erasures(self) -> ErasureStore: ...
     @property
     def requeues(self) -> RequeueStore: ...
     @property

@@ -16,13 +16,22 @@ from oah.ports.store.protocol import AccessStore
 from oah.services.runs.sessions import check_worktree
 
 SELF_MANAGED = frozenset(
-    {"answers", "defaults", "worktree", "allowed_hosts", "recovery_strategy", "recovery_max_attempts"}
+    {
+        "answers",
+        "defaults",
+        "worktree",
+        "allowed_hosts",
+        "recovery_strategy",
+        "recovery_max_attempts",
+        "idle_session_days",
+    }
 )
 """The fields that a workspace's own administrator may change. The others decide its share of the fleet."""
 
 _MAX_LIMIT = 1_000_000_000
 _MAX_RATE = 1_000_000
 _BOUNDS = {
+    "idle_session_days": (1, 36_500),
     "recovery_max_attempts": (0, 1_000),
     "runs_per_minute": (1, _MAX_RATE),
     "runs_burst": (1, _MAX_RATE),

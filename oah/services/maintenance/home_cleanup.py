@@ -1,4 +1,4 @@
-"""Delete the directories of closed sessions after their retention period.
+"""Delete the directories of closed sessions after their retention period, and those of erased ones at once.
 
 A session cannot be reopened after that period, and one without an owner has no running agent. A directory with no
 session row is deleted only if the database has recorded that it deleted the row. Any other may belong to another
@@ -8,12 +8,13 @@ database, or to a newer copy of this one.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from oah.core.model.ids import SessionId
 from oah.ports.homes import SessionDirectory, SessionDirectoryCleaner
+from oah.ports.store.maintenance.erasures import ErasureStore
 from oah.ports.store.maintenance.retention import RetentionStore
 from oah.ports.telemetry import Telemetry
 
@@ -64,3 +65,33 @@ class HomeCleanup:
             log.warning(
                 "keeping the directories of sessions that the database does not know: %s", " ".join(sorted(new))
             )
+
+
+@dataclass(slots=True)
+class ErasedHomeCleanup:
+    """Deletes the directories of erased sessions, when the process starts and after each further erasure.
+
+    `forget` deletes any other record of a session on this disk.
+    """
+
+    store: ErasureStore
+    at: SessionDirectoryCleaner
+    telemetry: Telemetry
+    forget: Callable[[SessionId], None]
+    _handled: datetime | None = None
+
+    def __call__(self) -> int:
+        """Return the number of sessions cleaned up. Raises `Unavailable`."""
+        latest = self.store.read_last_finish()
+        if latest is None:
+            return 0
+        erased = [] if latest == self._handled else self.store.find_erased(self.at.list_all())
+        removed = [session_id for session_id in erased if self.at.remove(session_id, discards_work=True)]
+        for session_id in removed:
+            self.forget(session_id)
+        if removed:
+            self.telemetry.count("oah_pruned_total", len(removed), what="directories")
+        if removed == erased:
+            self._handled = latest
+        self.at.empty_trash()
+        return len(removed)

@@ -19,6 +19,7 @@ from oah.core.policy.maintenance.idle_sessions import (
     clone_has_hidden_work,
     find_use,
     find_work,
+    has_plain_files,
     worktree_has_hidden_work,
 )
 from oah.errors import Conflict, OahError
@@ -52,6 +53,7 @@ class IdleSessionCloser:
         *,
         workspace_id: WorkspaceId | None = None,
         discard_work: bool = False,
+        discard_files: bool = False,
         dry_run: bool = False,
         list_all: bool = True,
     ) -> Iterator[tuple[IdleSession, KeepReason | None]]:
@@ -59,11 +61,13 @@ class IdleSessionCloser:
 
         A session's files are examined once, until it changes. A dry run also records those verdicts. Without
         `list_all`, the sessions that an earlier verdict keeps open are left out. Pull requests are queried on every
-        pass.
+        pass. `discard_files` is `discard_work` for the sessions without a repository, a worktree or their own `cwd`.
         """
         for idle in self.sessions.find_idle(age, workspace_id, with_kept=list_all or discard_work):
             reason = find_use(idle)
-            if reason is not KeepReason.BUSY and not discard_work:
+            if reason is not KeepReason.BUSY and not (
+                discard_work or (discard_files and has_plain_files(idle.session))
+            ):
                 verdict = idle.verdict or self._examine(idle)  # Also for a paused session, to spare the next pass.
                 reason = reason or verdict.work
             reason = reason or self._check_pull_request(idle.session)

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
+from itertools import chain
 
-from oah.core.model.sessions.session import SessionState
+from oah.core.model.ids import WorkspaceId
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.artifact import HOMES_ROOT, accepted_loss_key, is_snapshot_key
 from oah.core.policy.maintenance.retention import StorageKind
 from oah.core.policy.storage import shared_bases
@@ -85,9 +88,8 @@ class SessionStorage:
             StorageKind.SNAPSHOTS: self._collect_snapshots(dry_run=dry_run),
             StorageKind.BASES: self._collect_bases(dry_run=dry_run),
         }
-        if self.idle_limit is not None:
-            decisions = self.idle_sessions.close(self.idle_limit, dry_run=dry_run, list_all=False)
-            steps[StorageKind.IDLE_SESSIONS] = (int(reason is None) for _, reason in decisions)
+        if (limits := self.sessions.read_idle_limits()) or self.idle_limit is not None:
+            steps[StorageKind.IDLE_SESSIONS] = self._close_idle(limits, dry_run=dry_run)
         counts = dict.fromkeys(steps, 0)
         for kind, step in steps.items():
             for count in step:
@@ -150,9 +152,25 @@ class SessionStorage:
         numbers = Counter(key.split("/")[1] for key in self.blobs.keys(HOMES_ROOT) if is_snapshot_key(key))
         for session in self.sessions.read_sessions([name for name, number in numbers.items() if number > 1]):
             try:
-                yield self.snapshots.collect(session, self.history, dry_run=dry_run)
+                yield self.snapshots.collect(session, self.history, keep=self._find_last_good(session), dry_run=dry_run)
             except (Conflict, ValueError) as error:
                 log.warning("cannot collect the snapshots of session %s: %s", session.id, error)
+
+    def _find_last_good(self, session: Session) -> str | None:
+        """Return the snapshot to which a rewind would return, if the session has a key."""
+        if session.key is None:
+            return None
+        return self.sessions.find_completed_snapshot(session.id) or self.snapshots.find_inherited(session.id)
+
+    def _close_idle(self, limits: Mapping[WorkspaceId, timedelta], *, dry_run: bool) -> Iterator[int]:
+        closed: set[str] = set()  # A dry run can meet a session under both rules.
+        close = partial(self.idle_sessions.close, dry_run=dry_run)
+        passes = [close(age, workspace_id=each, discard_files=True) for each, age in limits.items()]
+        passes += [] if self.idle_limit is None else [close(self.idle_limit, list_all=False)]
+        for idle, reason in chain(*passes):
+            yield int(reason is None and idle.session.id not in closed)
+            if reason is None:
+                closed.add(idle.session.id)
 
     def _collect_bases(self, *, dry_run: bool) -> Iterator[int]:
         for base in list_expired_bases(self.blobs, now=self.clock.now().timestamp()):

@@ -7,16 +7,17 @@ the next run writes it under the session's lease. Reads see pending uploads on t
 from __future__ import annotations
 
 import contextlib
+import io
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import IO, TypeVar
 
 from oah.core.model.fleet.worker import WorkerReport
-from oah.core.model.ids import SessionId
+from oah.core.model.ids import RunId, SessionId
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.home import HomeMode
 from oah.core.model.storage.session_file import FileEntry, Upload, normalize_path
-from oah.errors import Conflict, NotFound, Unavailable
+from oah.errors import Conflict, NotFound, RequestError, Unavailable
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.store.protocol import OwnerStore, RunStore
 from oah.ports.store.runs.results import UploadStore
@@ -52,9 +53,29 @@ class SessionFiles:
             with contextlib.suppress(Unavailable):
                 if (worker := self._find_worker(session)) is not None:
                     self.open_remote(worker, session.id).write(upload)
+                    self.uploads.record_written(session.id, upload)
                     return entry
         self.uploads.add(session.id, upload)
         return replace(entry, pending=True)
+
+    def carry_uploads(self, source: Session, fork: Session, since: RunId | None) -> list[str]:
+        """Upload to a new fork the files that its source has received since a run started, as they are now.
+
+        Returns the paths that could not be copied. A file that the agent has deleted is left out.
+        """
+        if fork.home is not None and fork.home.place:  # The request is repeated, and the fork has run.
+            return []
+        failed, present = [], self.uploads.pending_sizes(fork.id)
+        for path, is_executable in self.uploads.list_since(source.id, since).items():
+            try:
+                if path not in present:
+                    self.download(source, path, content := io.BytesIO())
+                    self.uploads.add(fork.id, Upload(path, content.getvalue(), is_executable))
+            except NotFound:
+                continue
+            except (RequestError, Unavailable):
+                failed.append(path)
+        return failed
 
     def download(self, session: Session, path: str, into: IO[bytes]) -> None:
         """Copy a file's content to `into`."""

@@ -41,7 +41,7 @@ class ForkSession:
         Raises NotFound, RequestError, or Conflict `fork_unsupported`, `run_not_finished` or `snapshot_unavailable`.
         """
         require_own_directory(source)
-        snapshot = self._choose_snapshot(source, run_id) if name is None else _locate_snapshot(source, run_id, name)
+        snapshot = self.choose_snapshot(source, run_id) if name is None else _locate_snapshot(source, run_id, name)
         request = {"fork": [source.id, name or run_id]}
         fork = self.derive(source, by=by)
         stored = self.create(fork, source, snapshot, lambda copy: save(self.sessions, copy, key, request))
@@ -69,10 +69,6 @@ class ForkSession:
             self._discard(fork)
         return stored
 
-    def choose_earlier_snapshot(self, source: Session, run_id: RunId | None) -> str:
-        """Return the key of the snapshot that a run has left. If `run_id` is None, return the empty snapshot."""
-        return EMPTY_SNAPSHOT if run_id is None else self._choose_snapshot(source, run_id)
-
     def copy_uploads(self, source: Session, fork: Session) -> None:
         """Copy to `fork` the uploads of `source` that no run has written to disk yet.
 
@@ -85,7 +81,8 @@ class ForkSession:
             if upload.path not in present:
                 self.uploads.add(fork.id, upload)
 
-    def _choose_snapshot(self, source: Session, run_id: RunId | None) -> str:
+    def choose_snapshot(self, source: Session, run_id: RunId | None) -> str:
+        """Return the key of the snapshot that a run has left, by default the latest."""
         run = None if run_id is None else self.runs.get_run(run_id, source.workspace_id)
         if run is not None and run.session_id != source.id:
             raise NotFound(f"run {run_id} does not belong to session {source.id}")

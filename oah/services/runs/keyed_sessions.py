@@ -15,7 +15,7 @@ from oah.core.model.runs.run import OnBusy
 from oah.core.model.sessions.session import Session
 from oah.core.options import PENDING_SETTINGS, SUBMIT_WARNING, RunOptions
 from oah.core.policy.access import admission
-from oah.core.policy.sessions.keys import explain_excess_rights, require_same_fixed_fields
+from oah.core.policy.sessions.keys import explain_excess_rights, find_descriptive_changes, require_same_fixed_fields
 from oah.core.policy.sessions.settings import find_changes, read_settings, to_columns
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, InvalidRequest
@@ -101,6 +101,8 @@ class KeyedSessions:
         require_same_fixed_fields(self.spec, session)
         lane = {"agent": session.lane.profile, "pool": session.lane.pool}
         settings = read_settings(self.prepare(self.spec.model_copy(update=lane)))
+        if described := find_descriptive_changes(self.spec, session):
+            self.update_idle(session, described)  # These can change under an active run too.
         if changes := find_changes(session, settings):
             try:
                 self.update_idle(session, changes)

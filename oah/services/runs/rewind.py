@@ -6,17 +6,21 @@ closes the original session. The original keeps its runs, events and files.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import cast
 
-from oah.core.model.ids import RunId
-from oah.core.model.runs.run import RunStatus
+from oah.core.model.ids import RunId, WorkspaceId
+from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
+from oah.core.model.storage.home import EMPTY_SNAPSHOT
 from oah.core.options import REWOUND_TO, SessionOptions
 from oah.core.policy.access import admission
+from oah.core.policy.sessions.history import History, find_rewind_target, trace_history
 from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.ports.store.types import Idempotency, RunFilter
+from oah.ports.store.protocol import Store
+from oah.ports.store.types import Idempotency
 from oah.services.runs.fork import ForkSession, require_own_directory
 from oah.services.runs.sessions import hash_request
 
@@ -44,32 +48,38 @@ class RewindSession:
         if key:
             admission.validate_idempotency_key(key)
             once = Idempotency(key, hash_request({"rewind": [session.id, run_id]}))
-        target = run_id or self._find_last_completed(session)
-        origin = session if target is None else self._find_origin(session, target)
+        target, origin, snapshot = self._choose_state(session, run_id)
         new = self.fork.derive(session, by=by)
         if target is not None:
             new = replace(new, options=cast(SessionOptions, {**new.options, REWOUND_TO: target}))
         store = partial(self.fork.sessions.move_key, session.id, session.key, once=once, by=by)
-        stored = self.fork.create(new, origin, self.fork.choose_earlier_snapshot(origin, target), store)
+        stored = self.fork.create(new, origin, snapshot, store)
         self.fork.copy_uploads(session, stored)
         return stored, stored.id != new.id
 
-    def _find_last_completed(self, session: Session) -> RunId | None:
-        """Return the session's latest completed run.
+    def _choose_state(self, session: Session, run_id: RunId | None) -> tuple[RunId | None, Session, str]:
+        """Return the run to rewind to, a session that has its snapshot, and that snapshot's key.
 
-        If the session came from a rewind and has completed no run since, return the run to which it was rewound.
-        None means that no run has ever completed. Raises Conflict if retention may have deleted the run.
+        A session that has completed no run returns to the state from which it began, which is empty unless it came from
+        a rewind. Raises Conflict if retention may have deleted the state.
         """
-        completed = RunFilter(session_id=session.id, status=(RunStatus.COMPLETED,), limit=1)
-        for run in self.fork.runs.list_runs(completed).items:
-            return run.id
-        if self.fork.sessions.has_expired_runs(session.id):
+        if target := run_id or self.fork.sessions.find_last_completed(session.id):
+            return self._locate(session, target)
+        if self.fork.sessions.has_lost_history(session.id):
             raise _refuse_expired(session)
-        earlier = cast(RunId | None, session.options.get(REWOUND_TO))
+        earlier = find_rewind_target(session)
+        if earlier is None:
+            return None, session, EMPTY_SNAPSHOT
+        if inherited := self.fork.snapshots.find_inherited(session.id):
+            return earlier, session, inherited
         try:
-            return None if earlier is None else self.fork.runs.get_run(earlier, session.workspace_id).id
+            return self._locate(session, earlier)
         except NotFound:
             raise _refuse_expired(session) from None
+
+    def _locate(self, session: Session, run_id: RunId) -> tuple[RunId, Session, str]:
+        origin = self._find_origin(session, run_id)
+        return run_id, origin, self.fork.choose_snapshot(origin, run_id)
 
     def _find_origin(self, session: Session, run_id: RunId) -> Session:
         """Return the session in which a run executed, or raise NotFound if it belongs to another conversation.
@@ -81,6 +91,17 @@ class RewindSession:
         if (origin.key, origin.lane.profile, origin.cwd) != (session.key, session.lane.profile, None):
             raise NotFound(f"run {run_id} does not belong to the conversation of session {session.id}")
         return origin
+
+
+def read_history(store: Store, workspace_id: WorkspaceId, key: str) -> History:
+    """Return the sessions that have had a key, and the turns that its rewinds have kept."""
+
+    def find_run(run_id: RunId) -> Run | None:
+        with suppress(NotFound):
+            return store.runs.get_run(run_id, workspace_id)
+        return None
+
+    return trace_history(store.sessions.list_conversation(workspace_id, key), find_run)
 
 
 def _refuse_expired(session: Session) -> Conflict:

@@ -268,3 +268,28 @@ def test_update_command_sets_and_unsets_fields(shared_api, client):
     assert APPROVALS_WITHDRAWN in shared_api.store.sessions.get_session(session, None).options
     assert APPROVALS_WITHDRAWN not in client.session(session)
     assert [update().exit_code, update("--max-processes", "5", "--unset", "max_processes").exit_code] == [2, 2]
+
+
+def test_update_sets_the_title_and_the_labels_that_it_names(client, ticket):
+    client.submit(KeyedSession(ticket.key, "shell", title="Old", labels={"a": "1", "b": "1"}), "x")
+    for fields in ({"title": "New", "labels": {"b": "2", "customer": "7"}}, {}):
+        session = client.session(
+            client.submit(KeyedSession(ticket.key, "shell", update=True, **fields), "x")["session_id"]
+        )
+        assert (session["title"], session["labels"]) == ("New", {"a": "1", "b": "2", "customer": "7"})
+
+
+def test_commands_take_a_key_unless_it_is_also_an_id(shared_api, client, ticket):
+    def invoke(*words):
+        env = {"OAH_API_KEY": shared_api.secrets["runner"], "OAH_API_URL": shared_api.url}
+        return CliRunner().invoke(oah, words, env=env, catch_exceptions=False).stdout
+
+    key = f"Re: {ticket.key}/a b"
+    run = client.submit(KeyedSession(key, "shell"), "x")
+    shared_api.work(run["session_id"])
+    fork = invoke("session", "fork", key, "--rewind").strip()
+    assert fork in invoke("session", "show", key)
+    assert run["id"] in invoke("run", "list", "--session", key, "--json")
+    other = client.create_session("shell", key=fork[-12:])["id"]
+    invoke("session", "close", fork[-12:])
+    assert [client.session(each)["state"] for each in (fork, other)] == ["closed", "open"]

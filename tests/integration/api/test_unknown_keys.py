@@ -52,7 +52,7 @@ OTHERS = {
     """,
     "A list of values has no keys.": """
         workspaces.allowed_hosts api_keys.scopes webhooks.events breakers.session_ids change_firings.repositories
-        forge_requests.times
+        forge_requests.times erasures.kept_forks
     """,
     "A log entry or a message is written for its readers, so every key is public.": """
         run_events.data audit.data dead_letters.payload jobs.arguments jobs.result webhook_deliveries.log

@@ -1,15 +1,19 @@
 """A key's conversation takes new settings between runs, and can return to an earlier run."""
 
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
+from oah.bootstrap.maintenance.storage_limits import open_session_storage
 from oah.client import ApiWarning, KeyedSession
 from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict
 from tests.support.agents.scripted_agent import failure, hold, reply
 from tests.support.harnesses.attempts import AGENT
+from tests.support.harnesses.retention import age
+from tests.support.harnesses.store_driver import StoreDriver
 
 pytestmark = pytest.mark.expensive
 
@@ -71,22 +75,86 @@ def test_rewind_returns_to_the_last_completed_run_again_and_again(site):
     assert site.result(submit(site))["output"] == "one"
 
 
-def expire_runs(site):
-    """Run retention as if every finished run were older than its period."""
+def expire(site, *, keeps_anchors=True):
+    """Run retention as if every finished run and replaced snapshot were old. Release 0.9.0 kept no run."""
     retention, age = site.store.retention, timedelta(0)
-    retention.prune(RetentionKind.EVENTS, age, after=None, limit=100)
-    assert retention.prune_runs(retention.find_prunable_runs(age, after=None, limit=100).ids, age)
+    retention.prune(RetentionKind.EVENTS, age, after=None, limit=1000)
+    expired = retention.find_prunable_runs(age, after=None, limit=100).ids
+    retention.prune_runs(expired if keeps_anchors else [each["id"] for each in site.client.runs()], age)
+    with open_session_storage(site.resources.settings) as storage:
+        replace(storage, history=age).prune()
 
 
 def test_rewind_refuses_if_its_run_has_expired(site):
     site.agent.will(write("one", reply()), failure("provider_error"))
     site.result(submit(site))
-    expire_runs(site)
+    expire(site, keeps_anchors=False)
     session = site.result(submit(site))["session_id"]
     with pytest.raises(Conflict, match="retention") as refused:
         site.client.fork_session(session, rewind=True)
     assert refused.value.code == "snapshot_unavailable"
     assert [(each["id"], each["state"]) for each in site.client.sessions(key="ticket-7")] == [(session, "open")]
+
+
+def reject(site):
+    site.agent.will(write("rejected", failure("provider_error")))
+    return site.result(submit(site))["session_id"]
+
+
+def test_retention_keeps_the_last_good_state_across_rewinds(site):
+    site.agent.will(*(write(name, reply()) for name in ("one", "two", "three")))
+    first, _, third = (site.result(submit(site))["id"] for _ in range(3))
+    reject(site)
+    session = reject(site)
+    expire(site)
+    assert {each["id"] for each in site.client.runs()} == {first, third}
+    assert len([key for key in site.resources.blobs.keys(f"homes/{session}/") if key.endswith(".snapshot")]) == 2
+    site.client.fork_session(session, rewind=True)
+    reject(site)
+    session = reject(site)
+    expire(site)
+    assert third not in {each["id"] for each in site.client.runs()}
+    site.client.fork_session(session, rewind=True)
+    site.result(submit(site))
+    assert site.agent.turns[-1].files == {"one", "two", "three"}
+
+
+def test_key_has_one_history_and_keeps_its_uploads(site):
+    first = site.result(submit(site))
+    site.client.upload_file(first["session_id"], "photo", "pixels")
+    site.client.fork_session(reject(site), rewind=True)
+    site.client.fork_session(reject(site), rewind=True)
+    site.result(submit(site))
+    assert site.agent.turns[-1].files == {"photo"}
+    assert [each["dropped"] for each in site.client.runs(key="ticket-7")] == [False, True, True, False]
+    site.client.fork_session(site.client.sessions(key="ticket-7")[0], run_id=first["id"], rewind=True)
+    assert [each["dropped"] for each in site.client.runs(key="ticket-7")] == [True, True, True, False]
+    assert site.client.runs(key="ticket-8") == []
+
+
+def test_large_attachment_is_uploaded_and_small_ones_are_inline(site, tmp_path):
+    (photo := tmp_path / "photo.jpg").write_bytes(b"x" * 3_000_000)
+    site.session = KeyedSession("ticket-7", AGENT, update=True)
+    assert site.run(attachments=[photo, b"%PDF small", {"name": "a.txt", "data": "YQ=="}])["code"] is None
+    [turn] = site.agent.turns
+    large, small, given = turn.request.options["attachments"]
+    assert Path(turn.spec.cwd, large["name"]).read_bytes() == photo.read_bytes()
+    assert (small["name"], "data" in small, given["name"]) == ("attachment-2.pdf", True, "a.txt")
+
+
+def test_workspace_lets_idle_sessions_with_files_expire(site):
+    site.agent.will(write("reply.txt", reply(tree_empty=True)))
+    session = site.result(submit(site))["session_id"]
+    site.worker.await_empty()
+    driver = StoreDriver(site.store, site.database_url)
+    age(driver, timedelta(days=40), "sessions.created_at", "runs.ended_at")
+    states = []
+    for days in (None, 60, 30):
+        site.client.update_workspace("default", idle_session_days=days)
+        with open_session_storage(site.resources.settings) as storage:
+            replace(storage, idle_limit=timedelta(days=1)).prune()
+        states.append(site.client.session(session)["state"])
+    assert states == ["open", "open", "closed"]
 
 
 def test_rewind_of_a_conversation_that_never_completed_a_run_starts_over(site):

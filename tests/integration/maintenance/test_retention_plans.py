@@ -20,6 +20,7 @@ from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.maintenance.retention import RetentionKind
 from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
 from oah.ports.store.protocol import Store
+from oah.ports.store.types import RunFilter
 from tests.support.checks.query_plans import nodes, pages, touched
 
 DAY = timedelta(days=1)
@@ -33,6 +34,7 @@ INSERT INTO sessions (id, workspace_id, pool, agent, created_at, next_position, 
 SELECT 's' || n, 'default', 'p', 'shell', now(), 2, 3, CASE WHEN n % 10 = 0 THEN 'closed' ELSE 'open' END,
   CASE WHEN n % 10 = 0 THEN now() - (CASE WHEN n <= {old} THEN 60 ELSE 1 END) * interval '1 day' END
 FROM generate_series(1, {all}) n;
+UPDATE sessions SET caller_key = 'key' || substr(id, 2) WHERE state = 'closed';
 INSERT INTO runs (id, session_id, workspace_id, position, class, class_rank, input, status, attempt, created_at,
   queued_at, started_at, ended_at, result_blob)
 SELECT 'r' || n, 's' || n, 'default', 1, 'interactive', 0, 'x', 'completed', 1, t, t, t, t, 'out/' || n
@@ -63,7 +65,19 @@ FROM generate_series(1, {all}) n;
 """
 
 
+def erase_conversation(store: Store) -> None:
+    """List and erase a key's conversation. Its session is one of the closed ones."""
+    workspace, erasures = WorkspaceId("default"), store.erasures
+    session_ids = tuple(each.id for each in store.sessions.list_conversation(workspace, "key5000"))
+    assert len(store.runs.list_runs(RunFilter(workspace_id=workspace, session_ids=session_ids)).items) == 1
+    assert erasures.plan_erasure(workspace, session_ids).run_count == 1
+    erasures.delete_runs(session_ids[0], erasures.take_runs("none", session_ids[0], limit=10))
+    erasures.delete_session(session_ids[0])
+    assert store.sessions.list_conversation(workspace, "key5000") == []
+
+
 WORK = {
+    "erase": erase_conversation,
     **{
         str(kind): lambda store, kind=kind: store.retention.prune(kind, 14 * DAY, after=None, limit=10, dry_run=False)
         for kind in RetentionKind

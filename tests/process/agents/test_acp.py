@@ -203,9 +203,9 @@ def test_oversized_message_fails_the_run(harness: Bench, monkeypatch: pytest.Mon
     assert (result.error_code, result.tree_empty) == ("agent_protocol_error", True)
 
 
-def test_slash_command_needs_consent(harness: Bench) -> None:
+def test_slash_command_is_text_without_consent(harness: Bench) -> None:
     agent = harness.open("minimal")
-    assert harness.turn(agent, " /logout").error_code == "command_refused"
+    assert harness.turn(agent, " /logout").output == "\\/logout"
     assert harness.turn(agent, "/compact", command=True).output == "/compact"
     assert harness.turn(agent, "/src/a.py fails").output == "/src/a.py fails"
 

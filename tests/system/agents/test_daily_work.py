@@ -189,10 +189,9 @@ def verify_slash_text(stack, agent):
     session, kept, last = stack.session(agent), unique(), unique()
     session.complete(f"remember {kept}")
     for prompt in ("/clear endpoint returns 500, fix it", "/status returns 500, fix it"):
-        if agent.endswith(("acp", "direct")):
-            assert failure(session, prompt)["error"]["code"] == "command_refused"
-        else:
-            assert prompt in session.complete(prompt)["output"]
+        assert prompt in session.complete(prompt)["output"]
+    if agent.endswith("direct"):
+        assert session.complete("/compact")["output"].endswith("=/compact")
     session.complete(last)
     assert kept in session.history(last)
 

@@ -248,6 +248,6 @@ def test_terminal_shows_a_plan_says_how_to_go_on_and_takes_a_slash_command(lapto
         assert "> [subagent] Bash ls" in shown and "to go on" not in shown
         laptop.type("-c", "/compact")
         laptop.options = []
-        assert "command_refused" in laptop.exec("-c", "/compact", code=1).stderr
+        assert "/compact" in laptop.exec("-c", "/compact").stdout
     finally:
         laptop.oah("down")

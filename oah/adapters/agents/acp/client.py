@@ -97,7 +97,9 @@ class AcpClient:
         """Name the conversation."""
         return self._call("session/set_title", schema.SetSessionTitleRequest(session_id=self.session_id, title=title))
 
-    def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
+    def prompt(
+        self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True, is_command: bool = False
+    ) -> Call:
         """Start a turn. The response arrives when it ends."""
         if not is_literal:  # An adapter may move embedded files to the end of the message.
             files = [{"type": "text", "text": quote_file(each)} if "resource" in each else each for each in files]

@@ -12,6 +12,7 @@ from oah.core.dialogue.config.versions import is_older
 from oah.core.dialogue.direct import claude
 from oah.core.dialogue.direct.claude_permissions import Site
 from oah.core.dialogue.direct.content import build_form
+from oah.core.dialogue.input.commands import is_slash_command
 from oah.core.dialogue.input.mentions import has_mention
 from oah.core.dialogue.protocol.content import order_blocks
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
@@ -97,11 +98,13 @@ class ClaudeClient(DirectClient):
         self._control("rename_session", {"title": title}, complete(call))
         return call
 
-    def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
+    def prompt(
+        self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True, is_command: bool = False
+    ) -> Call:
         self._turn = Call()
         self._result = self._rejection = None
         self._queued_inputs.clear()
-        self._send_input(text, files, is_literal=is_literal)
+        self._send_input(text, files, is_literal=is_literal and not is_command)
         return self._turn
 
     def steer(self, text: str) -> Call:
@@ -125,9 +128,9 @@ class ClaudeClient(DirectClient):
     def _send_input(self, text: str, files: Sequence[Json], *, is_literal: bool) -> str:
         key = str(uuid.uuid4())
         content = order_blocks(text, [claude.convert_file(each) for each in files], is_literal=is_literal)
-        has_path = any(has_mention(get_text(block, "text")) for block in content)
-        # The switch can also delay the program's own reminders until the first tool call, so only a mention gets it.
-        switch = {"client_composed": True} if is_literal and has_path else {}
+        needs_switch = is_slash_command(text) or any(has_mention(get_text(block, "text")) for block in content)
+        # The switch can also delay the program's own reminders until the first tool call, so other text lacks it.
+        switch = {"client_composed": True} if is_literal and needs_switch else {}
         self._connection.send({"type": "user", "uuid": key, "message": {"role": "user", "content": content}, **switch})
         return key
 

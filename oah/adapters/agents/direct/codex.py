@@ -34,6 +34,7 @@ class CodexClient(DirectClient):
     def __init__(self, connection: LineConnection, warn: Callable[[str], None], *, config: Json, mode: str) -> None:
         """Prepare a thread. `config` overrides the program's `config.toml`."""
         super().__init__(connection, warn)
+        self.takes_literal_text = True
         self._config = config
         self._mode = codex.find_mode(mode) or codex.MODES["read-only"]
         self._active_turns: dict[str, str] = {}
@@ -120,7 +121,9 @@ class CodexClient(DirectClient):
     def set_title(self, title: str) -> Call:
         return self._call("thread/name/set", {"threadId": self.session_id, "name": title})
 
-    def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
+    def prompt(
+        self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True, is_command: bool = False
+    ) -> Call:
         turn = self._turn = Call()
 
         def on_response(response: Json | RpcError) -> None:
@@ -131,7 +134,8 @@ class CodexClient(DirectClient):
         self._is_prompt_accepted = False
         self._once_started.clear()
         self._streamed_messages.clear()
-        method, params = codex.parse_command(text) or ("turn/start", self._describe_turn(text, files))
+        command = codex.parse_command(text) if is_command else None
+        method, params = command or ("turn/start", self._describe_turn(text, files))
         self._request(method, {"threadId": self.session_id, **params}, on_response)
         return turn
 

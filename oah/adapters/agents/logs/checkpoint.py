@@ -15,18 +15,21 @@ from pathlib import PurePath
 from typing import Any
 
 from oah.adapters.agents.logs.files import MAX_READ_BYTES, FileTail, LogFiles
-from oah.adapters.agents.session_files import SessionFiles
+from oah.adapters.agents.session_files import SessionFiles, rename_file
 from oah.core.dialogue.config.signals import SignalRules
+from oah.core.dialogue.transcripts.relocation import relocate_records
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
 from oah.core.dialogue.turn_log import TurnLog
 from oah.core.model.storage.checkpoint import OpenTurn
+from oah.core.model.storage.home import MOVES_FILE
 from oah.files.confined import ConfinedFile
 from oah.ports.agent import TurnRequest
 
 REPEAT_NOTE = " (An earlier attempt at this request was interrupted. Continue it, and do not redo finished steps.)"
 _FILE = ".oah-checkpoint.json"
 _DIGEST_BYTES = 4096
+_UNREADABLE = (OSError, LookupError, TypeError, ValueError, AttributeError, OverflowError)
 _log = logging.getLogger(__name__)
 
 
@@ -45,6 +48,7 @@ class Checkpoint:
     def __init__(self, files: SessionFiles, resume: ResumeRules, signals: SignalRules | None) -> None:
         self._spec, self._signals = files.spec, signals
         self._file = files.home.file(_FILE)
+        self._moves = files.home.file(MOVES_FILE)
         self._saved: dict[str, Any] = {}
         self._kept_run: str | None = None
         self._turn_starts: dict[ConfinedFile, int] = {}
@@ -105,20 +109,41 @@ class Checkpoint:
         except OSError as error:
             _log.warning("run %s: cannot save the checkpoint for a rollback: %s", saved["run"], error)
 
+    def _read(self) -> tuple[dict[str, Any], dict[ConfinedFile, tuple[int, Any]]]:
+        """Return the saved checkpoint, and each transcript's size and digest in it. Raises one of `_UNREADABLE`."""
+        with self._file.open() as file:
+            saved = parse_transcript_line(file.read(MAX_READ_BYTES))
+        marks = {name: (max(int(size), 0), digest) for name, (size, digest) in saved["files"].items()}
+        moved = {PurePath(name).name: mark for name, mark in marks.items() if str(self._spec.session_ref) in name}
+        transcripts = self._transcripts(self._spec.session_ref)
+        return saved, {file: marks.get(file.name) or moved.get(file.path.name, (0, "")) for file in transcripts}
+
+    def _follow_moves(self) -> None:
+        """Give the transcripts the session's new paths after a fork or a move, and keep the checkpoint valid."""
+        if not self._moves.exists():
+            return
+        try:
+            with self._moves.open() as opened:
+                history = json.loads(opened.read(MAX_READ_BYTES))
+            saved, marks = self._read() if self._file.exists() else ({}, {})
+            for file in self._transcripts(self._spec.session_ref):
+                if file.directory == self._file.directory and file.name.endswith(".jsonl"):
+                    mark = _relocate(file, history, marks.get(file, (0, "")))
+                    if saved and mark[0]:
+                        saved["files"][file.name] = mark
+                        self._file.replace(json.dumps(saved).encode())
+            self._moves.remove()
+        except _UNREADABLE as error:
+            _log.warning("session %s: its transcript keeps former paths: %s", self._spec.session_id, error)
+
     def restore(self) -> Rewind:
         """Remove the latest turn if its run was voided, or if that run is repeated and the model never responded."""
+        self._follow_moves()
         try:
-            with self._file.open() as file:
-                saved = parse_transcript_line(file.read(MAX_READ_BYTES))
+            saved, files = self._read()
             run_id, first = str(saved["run"]), saved["first"]
-            marks = {name: (max(int(size), 0), digest) for name, (size, digest) in saved["files"].items()}
-        except (OSError, LookupError, TypeError, ValueError, AttributeError, OverflowError):
+        except _UNREADABLE:
             return Rewind.UNCHANGED
-        moved = {PurePath(name).name: mark for name, mark in marks.items() if str(self._spec.session_ref) in name}
-        files = {
-            file: marks.get(file.name) or moved.get(file.path.name, (0, ""))
-            for file in self._transcripts(self._spec.session_ref)
-        }
         repeated = run_id == self._spec.run_id
         self._kept_run = run_id if repeated else None
         if repeated:
@@ -150,6 +175,22 @@ class Checkpoint:
                 for signal in self._signals.extract(record):
                     log.apply(signal)
         return log.started and not log.reply and not log.used_tools
+
+
+def _relocate(file: ConfinedFile, history: list[dict[str, str]], mark: tuple[int, Any]) -> tuple[int, Any]:
+    """Apply each move to a transcript, and return the checkpoint's new size and digest, if those were valid."""
+    size, digest = mark
+    is_valid = _digest(file, size) == digest
+    with file.open() as opened:
+        before, after = original = opened.read(size), opened.read()
+    for moves in history:
+        before, after = relocate_records(before, moves), relocate_records(after, moves)
+    if (before, after) == original:
+        return mark
+    draft = file.directory.file(f"{file.name}.new")
+    draft.replace(before + after)
+    file.directory.call(rename_file, draft.name, file.name)
+    return (len(before), _digest(file, len(before))) if is_valid else mark
 
 
 def _truncate(files: dict[ConfinedFile, tuple[int, Any]]) -> bool:

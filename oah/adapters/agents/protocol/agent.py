@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import time
 from dataclasses import replace
 from datetime import timedelta
@@ -27,6 +26,7 @@ from oah.adapters.agents.terminal.io import BUFFER_BYTES
 from oah.adapters.agents.terminal.matching import SLICE_SECONDS
 from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.config.program import parse_start_files
+from oah.core.dialogue.input.commands import escape_command
 from oah.core.dialogue.launch import merge_config
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
@@ -50,7 +50,6 @@ from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnReques
 from oah.ports.store.fleet.commands import InputDelivery
 from oah.ports.terminal import ExitCause
 
-_SLASH_COMMAND = re.compile(r"\s*(/[\w:-]+)(?:\s|\Z)")
 _COMMAND_NOT_FOUND = 127
 _INTERRUPT_SECONDS = 10
 """Time in which a program must end a turn that it started without a prompt, before it is killed."""
@@ -298,13 +297,15 @@ class ProtocolAgent(CodingAgent):
         process = self.started_process
         prompt = self.compose_prompt(self._begin_checkpoint(request), files)
         request = prompt.request
+        if not (request.command or (prompt.is_literal and self._client.takes_literal_text)):
+            request = replace(request, input=escape_command(request.input))
         self._prompted = True
         self.record_input(request.input)
         process.terminal.display(f"\n> {request.input}\n\n")
         monitor = self.create_monitor(process, request, control)
         self._turn = ProtocolTurn(
             self._client,
-            self._client.prompt(request.input, prompt.blocks, is_literal=prompt.is_literal),
+            self._client.prompt(request.input, prompt.blocks, is_literal=prompt.is_literal, is_command=request.command),
             TurnState(self._rules, command=request.command),
             activity=self._activity,
             on_update=self._observe,
@@ -456,6 +457,4 @@ class ProtocolAgent(CodingAgent):
 def _validate_input(request: TurnRequest) -> tuple[str, str] | None:
     if not request.input.strip():
         return "input_rejected", "the input is empty"
-    if not request.command and (found := _SLASH_COMMAND.match(request.input)):
-        return "command_refused", f"the program would run {found[1][:80]} as a command; pass --command to allow that"
     return find_input_error(request.input, limit=MAX_RESULT_BYTES)

@@ -75,11 +75,14 @@ class Client(Protocol):
     def set_title(self, title: str) -> Call:
         """Name the conversation."""
 
-    def prompt(self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True) -> Call:
+    def prompt(
+        self, text: str, files: Sequence[Json] = (), *, is_literal: bool = True, is_command: bool = False
+    ) -> Call:
         """Start a turn. The response arrives when it ends.
 
         With `is_literal`, a program that `takes_literal_text` expands no path in the whole message. Without it, `text`
-        follows the files, because Claude Code expands only a message's last block.
+        follows the files, because Claude Code expands only a message's last block. Such a program also runs a
+        slash command only with `is_command`.
         """
 
     def steer(self, text: str) -> Call:

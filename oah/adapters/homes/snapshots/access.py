@@ -73,14 +73,23 @@ class BlobSnapshots:
             _load_work(store, key)
             return store.copy_to(SnapshotStore(self.blobs, target), key), store.load(key).session_ref
 
-    def collect(self, session: Session, window: timedelta | None, *, dry_run: bool = False) -> int:
+    def find_inherited(self, session_id: SessionId) -> str | None:
+        store = SnapshotStore(self.blobs, session_id)
+        oldest = min(store.newest_first(), default=None)
+        snapshot = store.find(oldest)
+        work = None if snapshot is None else snapshot.trees.get(WORK)
+        return oldest if work is not None and posixpath.basename(work.path) != session_id else None
+
+    def collect(
+        self, session: Session, window: timedelta | None, *, keep: str | None = None, dry_run: bool = False
+    ) -> int:
         """Delete the expired snapshots, replaced checkpoints and unused packs. Return the number of those snapshots."""
         home = session.home
         if home is None or home.snapshot is None or not is_snapshot_key(home.snapshot):
             return 0
         store = SnapshotStore(self.blobs, session.id)
         store.spare(home.kept)
-        expired = [] if window is None else store.list_expired(home.snapshot, window)
+        expired = [] if window is None else store.list_expired(home.snapshot, window, keep=keep)
         if not expired and not any(map(is_checkpoint_key, store.keys)):
             return 0
         with _translate_errors("snapshot_unavailable"):
@@ -88,7 +97,7 @@ class BlobSnapshots:
             if not dry_run:
                 store.collect_checkpoints(home.snapshot, here=home.place, window=window)
             if not dry_run and window is not None:
-                store.collect(home.snapshot, window)
+                store.collect(home.snapshot, window, keep=keep)
         return len(expired)
 
     def verify(self, sessions: Iterable[Session], *, check_bases: bool = True) -> list[DamagedBlob]:

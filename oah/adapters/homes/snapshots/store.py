@@ -299,17 +299,18 @@ class SnapshotStore(PackStore):
             return set(self.keys)
         return {key for key in self.keys if blob_generation(key) > self._spared_generation}
 
-    def list_expired(self, settled: str, window: timedelta) -> list[str]:
+    def list_expired(self, settled: str, window: timedelta, *, keep: str | None = None) -> list[str]:
         """Return the snapshots that `collect` would delete."""
-        return find_expired_snapshots(self._list_collectable(), settled, now=time.time(), window=window)
+        expired = find_expired_snapshots(self._list_collectable(), settled, now=time.time(), window=window)
+        return [key for key in expired if key != keep]
 
-    def collect(self, settled: str, window: timedelta) -> None:
+    def collect(self, settled: str, window: timedelta, *, keep: str | None = None) -> None:
         """Delete expired snapshots, and then the packs that no remaining snapshot needs.
 
         `settled` is the key of the current snapshot, as recorded in SQL. An older one expires `window` after it was
-        replaced.
+        replaced, unless it is `keep`.
         """
-        expired = self.list_expired(settled, window)
+        expired = self.list_expired(settled, window, keep=keep)
         self._delete(expired, self._list_collectable().difference(expired), settled)
 
     def collect_checkpoints(self, recorded: str, *, here: str, window: timedelta | None) -> None:

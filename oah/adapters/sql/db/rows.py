@@ -56,6 +56,7 @@ SESSION_COLUMNS = (
 WORKSPACE_COLUMNS = (
     "id", "name", "created_at", "weight", "max_active_runs", "max_queued_runs", "recovery_strategy",
     "recovery_max_attempts", "answers", "worktree", "runs_per_minute", "runs_burst", "defaults", "allowed_hosts",
+    "idle_session_days",
 )  # fmt: skip
 KEY_COLUMNS = ("id", "name", "workspace_id", "scopes", "created_at", "expires_at", "revoked_at", "person", "sign_in")
 EVENT_COLUMNS = ("session_id", "number", "run_id", "attempt", "type", "data", "at")
@@ -269,6 +270,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         burst,
         defaults,
         allowed_hosts,
+        idle_days,
     ) = row
     known = RecoveryStrategy(strategy) if strategy in set(RecoveryStrategy) else None
     return Workspace(
@@ -278,6 +280,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         weight=weight,
         runs_per_minute=per_minute,
         runs_burst=burst,
+        idle_session_days=idle_days,
         defaults=SESSION_TEMPLATE.decode(decode_object(defaults) or {}),
         allowed_hosts=_decode_hosts(allowed_hosts),
         max_active_runs=active,

@@ -21,6 +21,7 @@ from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.maintenance.session_storage import SessionStorageRepository, record_activity
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
+from oah.adapters.sql.runs.conversations import list_anchoring_runs
 from oah.adapters.sql.runs.session_settings import delete_unused_copies
 from oah.adapters.sql.schema.blobs import SHARED_BASES, deleted_sessions, storage_formats
 from oah.adapters.sql.schema.delegation import delegations
@@ -258,7 +259,8 @@ class RetentionRepository(Repository):
             free = select(runs.c.id, runs.c.result_blob).where(
                 runs.c.id.in_([row.id for row in window]), _is_unreferenced(with_events=with_events)
             )
-            kept = list_describing_runs(connection, [row.id for row in window])
+            ids = [row.id for row in window]
+            kept = list_describing_runs(connection, ids) | list_anchoring_runs(connection, ids)
             deletable = [row for row in connection.execute(free) if row.id not in kept]
             recorded = select(run_attempts.c.recording_blob).where(
                 run_attempts.c.run_id.in_([row.id for row in deletable]), run_attempts.c.recording_blob.is_not(None)

@@ -17,6 +17,7 @@ from oah.adapters.sql.db.decoding import decode_or, decode_readable, row_decoder
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, decode_object, session_from_row
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.conversations import SELECT_LAST_COMPLETED
 from oah.adapters.sql.runs.session_audit import audit_session
 from oah.adapters.sql.schema.blobs import idle_verdicts, session_activity
 from oah.adapters.sql.schema.bus import bus_routes
@@ -123,6 +124,20 @@ class SessionStorageRepository(Repository):
             with self._database.read() as connection:
                 known = connection.scalars(select(table.c.id).where(table.c.id.in_(page))).all()
             yield from set(page).difference(known)
+
+    def find_completed_snapshot(self, session_id: str) -> str | None:
+        with self._database.read() as connection:
+            run_id = connection.scalar(
+                select(SELECT_LAST_COMPLETED.scalar_subquery()).where(sessions.c.id == session_id)
+            )
+            report = connection.scalar(select(runs.c.report).where(runs.c.id == run_id))
+        return report_from_dict(decode_object(report)).snapshot
+
+    def read_idle_limits(self) -> dict[WorkspaceId, timedelta]:
+        days = workspaces.c.idle_session_days
+        with self._database.read() as connection:
+            rows = connection.execute(select(workspaces.c.id, days).where(days.is_not(None)))
+            return {row.id: timedelta(days=row.idle_session_days) for row in rows}
 
     def find_idle(
         self, age: timedelta, workspace_id: WorkspaceId | None, *, with_kept: bool = True

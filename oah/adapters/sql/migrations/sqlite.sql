@@ -280,6 +280,24 @@ CREATE TABLE dispatch_epochs (
 	CONSTRAINT uq_dispatch_epochs_id UNIQUE (id)
 );
 
+CREATE TABLE erased_sessions (
+	erasure_id TEXT NOT NULL,
+	session_id TEXT NOT NULL,
+	CONSTRAINT pk_erased_sessions PRIMARY KEY (erasure_id, session_id),
+	CONSTRAINT fk_erased_sessions_erasure_id FOREIGN KEY(erasure_id) REFERENCES erasures (id)
+);
+
+CREATE TABLE erasures (
+	id TEXT NOT NULL,
+	workspace_id TEXT NOT NULL,
+	run_count INTEGER NOT NULL,
+	kept_forks JSON NOT NULL,
+	created_by TEXT NOT NULL,
+	created_at BIGINT NOT NULL,
+	finished_at BIGINT,
+	CONSTRAINT pk_erasures PRIMARY KEY (id)
+);
+
 CREATE TABLE forge_requests (
 	forge TEXT NOT NULL,
 	kind TEXT NOT NULL,
@@ -763,6 +781,15 @@ CREATE TABLE uncounted_endings (
 	CONSTRAINT pk_uncounted_endings PRIMARY KEY (ended_at, run_id)
 );
 
+CREATE TABLE upload_log (
+	session_id TEXT NOT NULL,
+	path TEXT NOT NULL,
+	executable BOOLEAN NOT NULL,
+	at BIGINT NOT NULL,
+	CONSTRAINT pk_upload_log PRIMARY KEY (session_id, path),
+	CONSTRAINT fk_upload_log_session_id FOREIGN KEY(session_id) REFERENCES sessions (id) ON DELETE CASCADE
+);
+
 CREATE TABLE usage_totals (
 	workspace_id TEXT NOT NULL,
 	agent TEXT NOT NULL,
@@ -911,7 +938,7 @@ CREATE TABLE workspaces (
 	weight INTEGER DEFAULT '1' NOT NULL,
 	max_active_runs INTEGER,
 	max_queued_runs INTEGER,
-	created_at BIGINT NOT NULL, recovery_strategy TEXT, recovery_max_attempts INTEGER, answers JSON, worktree JSON, runs_per_minute INTEGER, runs_burst INTEGER, defaults JSON, allowed_hosts JSON,
+	created_at BIGINT NOT NULL, recovery_strategy TEXT, recovery_max_attempts INTEGER, answers JSON, worktree JSON, runs_per_minute INTEGER, runs_burst INTEGER, defaults JSON, allowed_hosts JSON, idle_session_days INTEGER,
 	CONSTRAINT pk_workspaces PRIMARY KEY (id),
 	CONSTRAINT uq_workspaces_name UNIQUE (name)
 );
@@ -960,11 +987,17 @@ CREATE INDEX ix_dead_letters_dead ON dead_letters (workspace_id, kind, last_at, 
 
 CREATE INDEX ix_dead_letters_last_at ON dead_letters (last_at, id);
 
+CREATE INDEX ix_dead_letters_session_id ON dead_letters (session_id) WHERE session_id IS NOT NULL;
+
 CREATE INDEX ix_dead_letters_workspace_id_kind_last_at ON dead_letters (workspace_id, kind, last_at, id);
 
 CREATE INDEX ix_delegations_open ON delegations (lead) WHERE closes_with_lead;
 
 CREATE INDEX ix_deleted_sessions_at ON deleted_sessions (at);
+
+CREATE INDEX ix_erased_sessions_session_id ON erased_sessions (session_id);
+
+CREATE INDEX ix_erasures_finished_at ON erasures (finished_at);
 
 CREATE INDEX ix_group_cursors_seen_at ON group_cursors (seen_at);
 
@@ -975,6 +1008,8 @@ CREATE INDEX ix_group_leases_mailbox_id_seq ON group_leases (mailbox_id, seq);
 CREATE INDEX ix_group_leases_until ON group_leases (until);
 
 CREATE INDEX ix_idempotency_keys_created_at ON idempotency_keys (created_at);
+
+CREATE INDEX ix_idempotency_keys_run_id ON idempotency_keys (run_id);
 
 CREATE INDEX ix_jobs_created_at ON jobs (created_at);
 
@@ -1054,7 +1089,12 @@ CREATE INDEX ix_sessions_actor ON sessions (actor, workspace_id, created_at) WHE
 
 CREATE INDEX ix_sessions_closed_at ON sessions (closed_at) WHERE state = 'closed';
 
+CREATE INDEX ix_sessions_forked_from ON sessions (CASE WHEN json_valid(home) THEN json_extract(home, '$.forked_from') END)
+        WHERE home LIKE '%"forked_from"%';
+
 CREATE INDEX ix_sessions_held ON sessions (id) WHERE held = 1;
+
+CREATE INDEX ix_sessions_key ON sessions (caller_key, workspace_id) WHERE caller_key IS NOT NULL;
 
 CREATE INDEX ix_sessions_parent_run_id ON sessions (parent_run_id) WHERE parent_run_id IS NOT NULL;
 
@@ -1083,6 +1123,8 @@ CREATE INDEX ix_webhooks_active ON webhooks (workspace_id) WHERE active;
 CREATE INDEX ix_webhooks_workspace_id ON webhooks (workspace_id);
 
 CREATE INDEX ix_worker_commands_at ON worker_commands (at);
+
+CREATE INDEX ix_worker_commands_run_id ON worker_commands (run_id) WHERE run_id IS NOT NULL;
 
 CREATE INDEX ix_worker_commands_waiting ON worker_commands (worker_id) WHERE taken_at IS NULL;
 
@@ -1149,10 +1191,10 @@ CREATE UNIQUE INDEX ux_worker_commands_request_id ON worker_commands (request_id
 
 INSERT INTO oah_schema_compatibility VALUES ('0.1.0');
 
-INSERT INTO oah_schema_revision VALUES ('0030');
+INSERT INTO oah_schema_revision VALUES ('0031');
 
 INSERT INTO oah_schema_version VALUES ('0010');
 
 INSERT INTO storage_formats VALUES ('shared_bases');
 
-INSERT INTO workspaces VALUES ('default', 'default', 1, NULL, NULL, now_us(), NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
+INSERT INTO workspaces VALUES ('default', 'default', 1, NULL, NULL, now_us(), NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL);

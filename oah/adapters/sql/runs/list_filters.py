@@ -45,6 +45,8 @@ def select_conditions(connection: Connection, where: RunSelection) -> list[Colum
         (runs.c["class"], where.run_class),
     )
     conditions = [column == value for column, value in equal if value is not None]
+    if where.session_ids is not None:
+        conditions.append(runs.c.session_id.in_(where.session_ids))
     if where.created_after is not None:
         conditions.append(runs.c.created_at > where.created_after)
     if where.matching is None:

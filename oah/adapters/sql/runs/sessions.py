@@ -17,6 +17,7 @@ from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
 from oah.adapters.sql.lookup_indexes import HAS_FILE_WARNINGS
 from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.conversations import SELECT_LAST_COMPLETED, select_conversation
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.runs.session_audit import WORKSPACE_INDEX, audit_session, was_open
@@ -27,6 +28,7 @@ from oah.adapters.sql.runs.session_settings import (
     apply_requests,
     change_settings,
 )
+from oah.adapters.sql.schema.erasures import erased_sessions
 from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, run_events, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.sessions.session import HoldReason, Session, SessionState
@@ -249,14 +251,26 @@ class SessionRepository(Repository):
             assign_key(transaction, workspace_id, key, new.id)
             return _get_session(transaction.connection, new.id, workspace_id)
 
-    def has_expired_runs(self, session_id: SessionId) -> bool:
+    def find_last_completed(self, session_id: SessionId) -> RunId | None:
+        query = select(SELECT_LAST_COMPLETED.scalar_subquery()).where(sessions.c.id == session_id)
+        with self._database.read() as connection:
+            return connection.scalar(query)
+
+    def has_lost_history(self, session_id: SessionId) -> bool:
         # A requeue also takes a position, so the count alone proves nothing. A run's events are deleted before it.
         submitted = sessions.c.next_position - 1 - sessions.c.front_position
         remaining = select(func.count()).where(runs.c.session_id == session_id).scalar_subquery()
         has_first_event = select(run_events.c.number).filter_by(session_id=session_id, number=1).exists()
-        query = select(sessions.c.id).where(sessions.c.id == session_id, remaining < submitted, ~has_first_event)
+        has_first_run = select(runs.c.id).filter_by(session_id=session_id, position=1).exists()
+        has_lost = (remaining < submitted, ~has_first_event, ~has_first_run)
         with self._database.read() as connection:
-            return connection.scalar(query) is not None
+            return connection.scalar(select(sessions.c.id).where(sessions.c.id == session_id, *has_lost)) is not None
+
+    def list_conversation(self, workspace_id: WorkspaceId, key: str) -> list[Session]:
+        query = select_conversation(workspace_id, key).with_only_columns(*pick_columns(sessions, SESSION_COLUMNS))
+        with self._database.read() as connection:
+            found = map(session_from_row, connection.execute(query))
+            return sorted(found, key=lambda each: (each.created_at, each.id))
 
     def is_submitted(self, workspace_id: WorkspaceId, idempotency_key: str) -> bool:
         with self._database.read() as connection:
@@ -276,6 +290,10 @@ class SessionRepository(Repository):
     ) -> Session:
         with self._locked_session(session_id, workspace_id) as transaction:
             session = _get_session(transaction.connection, session_id, workspace_id)
+            if transaction.connection.scalar(select(erased_sessions.c.erasure_id).filter_by(session_id=session_id)):
+                raise Conflict(
+                    f"session {session_id} is being erased", code="session_expired", hint="start a new session"
+                )
             closed_at = session.closed_at
             current = from_us(transaction.read_queue_state(session_id).now_us)
             if closed_at is not None and within is not None and closed_at + within <= current:

@@ -8,12 +8,13 @@ from typing import Any
 
 from sqlalchemy import Connection, bindparam, delete, exists, func, insert, select, update
 
+from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.constant import Statement
 from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.transaction import Repository
-from oah.adapters.sql.schema.results import session_uploads
-from oah.adapters.sql.schema.runs import sessions
-from oah.core.model.ids import SessionId
+from oah.adapters.sql.schema.results import session_uploads, upload_log
+from oah.adapters.sql.schema.runs import runs, sessions
+from oah.core.model.ids import RunId, SessionId
 from oah.core.model.storage.session_file import MAX_PENDING_BYTES, MAX_PENDING_FILES, Upload
 from oah.errors import Conflict, PayloadTooLarge
 
@@ -31,6 +32,17 @@ class UploadRepository(Repository):
     def add(self, session_id: SessionId, upload: Upload) -> None:
         with self._transaction([session_id]) as transaction:
             add_upload(transaction.connection, session_id, upload)
+
+    def record_written(self, session_id: SessionId, upload: Upload) -> None:
+        with self._transaction([session_id]) as transaction:
+            _log_upload(transaction.connection, session_id, upload)
+
+    def list_since(self, session_id: SessionId, run_id: RunId | None) -> Mapping[str, bool]:
+        query = select(upload_log.c.path, upload_log.c.executable).where(upload_log.c.session_id == session_id)
+        with self._database.read() as connection:
+            if started_at := connection.scalar(select(runs.c.started_at).filter_by(id=run_id, session_id=session_id)):
+                query = query.where(upload_log.c.at >= started_at)
+            return {row.path: row.executable for row in connection.execute(query.order_by(upload_log.c.at))}
 
     def pending_sizes(self, session_id: SessionId) -> Mapping[str, int]:
         with self._database.read() as connection:
@@ -73,6 +85,13 @@ def add_upload(connection: Connection, session_id: SessionId, upload: Upload) ->
         )
     )
     _update_flag(connection, session_id)
+    _log_upload(connection, session_id, upload)
+
+
+def _log_upload(connection: Connection, session_id: SessionId, upload: Upload) -> None:
+    key = {"session_id": session_id, "path": upload.path}
+    connection.execute(delete(upload_log).filter_by(**key))
+    connection.execute(insert(upload_log).values(**key, executable=upload.executable, at=now()))
 
 
 def delete_written_uploads(sql: Statements, session_id: SessionId) -> None:

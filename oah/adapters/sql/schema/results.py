@@ -120,3 +120,13 @@ repositories = Table(
     Column("name", Text, primary_key=True),
     Column("fields", Json, nullable=False),
 )
+
+# The latest upload to each path, so that a fork or a rewind can find the uploads that its snapshot lacks.
+upload_log = Table(
+    "upload_log",
+    metadata,
+    Column("session_id", Text, ForeignKey("sessions.id", ondelete="CASCADE"), primary_key=True),
+    Column("path", Text, primary_key=True),
+    Column("executable", Boolean, nullable=False),
+    Column("at", Timestamp, nullable=False),
+)

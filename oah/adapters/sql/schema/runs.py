@@ -71,6 +71,7 @@ workspaces = Table(
     Column("runs_burst", Integer),
     Column("defaults", Json),
     Column("allowed_hosts", Json),
+    Column("idle_session_days", Integer),
 )
 
 # Sharded count of each workspace's queued runs; the total is the sum over `part`. Processes update different shards so

@@ -25,6 +25,7 @@ from oah.api.schemas.requests import (
     Limit,
     PathId,
     RunChanges,
+    SessionKey,
     split_names,
 )
 from oah.api.schemas.responses import (
@@ -47,10 +48,12 @@ from oah.core.model.runs.run import RecoveryState, Run, RunClass, RunStatus
 from oah.core.policy.access import admission
 from oah.core.policy.access.allowance import HeldRequest
 from oah.core.policy.runs.children import resolve_parent
-from oah.errors import InvalidRequest, NotFound
+from oah.errors import Forbidden, InvalidRequest, NotFound
 from oah.ports.store.protocol import CancelReply
+from oah.services.access import workspaces
 from oah.services.monitoring import wait_reasons as explain
 from oah.services.runs import cancel
+from oah.services.runs.rewind import read_history
 
 router = APIRouter(prefix="/v1", tags=["runs"])
 
@@ -79,8 +82,13 @@ def list_runs(
     created_after: Annotated[AwareDatetime | None, Query(description="Created strictly after this time.")] = None,
     cursor: Cursor = None,
     limit: Limit = 100,
+    *,
+    key: Annotated[SessionKey | None, Query(description="Only the sessions that have had this key.")] = None,
 ) -> Response:
-    """List runs, newest first. A run key lists only that run's children."""
+    """List runs, newest first. A run key lists only that run's children.
+
+    With `key`, the list is a conversation's history across its rewinds, and marks the runs that those have `dropped`.
+    """
     store = state.context.store
     if caller.fence is not None:
         parent = resolve_parent(parent, caller.fence.run_id)
@@ -93,11 +101,19 @@ def list_runs(
     )
     if caller.fence is not None:
         selection = replace(selection, workspace_id=None)
+    history = None
+    if key is not None:
+        if caller.fence is not None:
+            raise Forbidden("a run key cannot use a session key")
+        history = read_history(store, workspaces.resolve(store.access, workspace, caller.workspace_id), key)
+        selection = replace(selection, session_ids=history.session_ids)
     found = store.runs.list_runs(selection.page(cursor=cursor, limit=limit))
     reasons = explain.get_wait_reasons(store.wait_reasons, store.steps, state.read_dispatch_state, found.items)
     agents = store.sessions.get_session_agents({run.session_id for run in found.items})
     items = (
-        run_document(run, wait_reason=reasons.get(run.id), excerpt=True) | {"agent": agents.get(run.session_id)}
+        run_document(run, wait_reason=reasons.get(run.id), excerpt=True)
+        | {"agent": agents.get(run.session_id)}
+        | ({} if history is None else {"dropped": history.is_dropped(run)})
         for run in found.items
     )
     response = page_response(items, found.next_cursor)

@@ -12,7 +12,7 @@ from oah.api.auth import Caller, needs_scope, needs_scope_or_parent, require_sco
 from oah.api.dependencies.keyed_sessions import build_keyed_sessions, warn_of_unapplied_fields
 from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
-from oah.api.middleware.warnings import warn_if_unknown
+from oah.api.middleware.warnings import HEADER, warn_if_unknown
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, ForkBody, Limit, PathId, SessionBody, SessionChanges, SessionKey
 from oah.api.schemas.responses import json_response, offset_page, page_response, run_document, session_document
@@ -23,6 +23,7 @@ from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.options import APPROVALS_WITHDRAWN
+from oah.core.policy.sessions.history import find_rewind_target
 from oah.ports.store.types import KeyOutcome, SessionOverview
 from oah.services.access import workspaces
 from oah.services.changes.table import read_sessions
@@ -98,9 +99,23 @@ def fork_session(
         session, replayed = RewindSession(fork)(source, run_id, key, by=caller.actor)
         if not replayed:
             sessions.close_warm_agent(context.store.commands, context.broker, source.id, by=caller.actor)
+        return _carry_uploads(api_state, source, session, find_rewind_target(session), replayed=replayed)
+    name = None if body is None else body.snapshot
+    session, replayed = fork(source, run_id, key, by=caller.actor, name=name)
+    if run_id is not None or name is not None:
         return _created_response(api_state, session, replayed=replayed)
-    session, replayed = fork(source, run_id, key, by=caller.actor, name=None if body is None else body.snapshot)
-    return _created_response(api_state, session, replayed=replayed)
+    latest = context.store.sessions.get_overviews([source.id])[source.id].last_run_id
+    return _carry_uploads(api_state, source, session, latest, replayed=replayed)
+
+
+def _carry_uploads(state: ApiState, source: Session, fork: Session, since: RunId | None, *, replayed: bool) -> Response:
+    failed = state.context.files.carry_uploads(source, fork, since)
+    response = _created_response(state, fork, replayed=replayed)
+    if failed:
+        names = ", ".join(map(ascii, failed[:10]))
+        text = f"the fork lacks {len(failed)} upload(s), such as {names}; download them from session {source.id}"
+        response.raw_headers.append((HEADER, text[:2000].encode()))
+    return response
 
 
 def build_fork(api_state: ApiState) -> ForkSession:

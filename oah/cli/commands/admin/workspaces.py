@@ -149,6 +149,11 @@ CLEARED = object()
     help="Maximum requeues after losing a worker. If unset, the deployment's setting applies.",
 )
 @click.option(
+    "--idle-session-days",
+    type=_OrNone(click.IntRange(1, 36_500)),
+    help="Close sessions after this many days without a run, even if they have files.",
+)
+@click.option(
     "--answers",
     type=_OrNone(INPUT_FILE),
     metavar="FILE|-|none",

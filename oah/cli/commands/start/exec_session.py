@@ -13,6 +13,7 @@ from oah.cli.display.output import format_cell
 from oah.cli.errors import print_warning
 from oah.cli.parsing.arguments import omit_unset
 from oah.cli.server_access.connection import is_inside_run
+from oah.cli.server_access.session_keys import find_by_key
 from oah.core.model.fields import SETTING_OPTIONS
 from oah.errors import Conflict, InvalidRequest, OahError
 from oah.runtime.project_data import find_checkout
@@ -70,7 +71,9 @@ def _begin(server: ExecServer, options: ExecOptions) -> documents.Session:
 def find_session(server: ExecServer, options: ExecOptions) -> documents.Session:
     """Return the named session, or else this directory's last one. Raises NotFound or Conflict."""
     if options.session is not None:
-        session = server.client.session(options.session)
+        session = server.client.session(
+            find_by_key(server.client, options.session, options.workspace) or options.session
+        )
         server.admit(session, named=True)
         return session
     session = server.conversations.find_last(agent=options.session_spec.get("agent"), workspace=options.workspace)

@@ -31,7 +31,7 @@ from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_war
 from oah.cli.parsing.arguments import file_option, read_input, workspace_option
 from oah.cli.parsing.grouped_help import GroupedCommand
 from oah.cli.parsing.spec_options import Spec, run_options, session_options, to_submit_arguments
-from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.connection import Connection, pass_plain_connection
 from oah.cli.tasks.task_choice import show_id
 from oah.errors import NotFound, OahError, Unavailable
 from oah.runtime.gc_tuning import freeze_gc, pause_gc
@@ -117,7 +117,7 @@ class _Outcome:
 @run_options(variants=[ATTACH_OPTION])
 @workspace_option
 @json_option
-@pass_connection
+@pass_plain_connection
 def execute(connection: Connection, /, **parsed: Any) -> None:
     """Run one prompt in the current directory.
 

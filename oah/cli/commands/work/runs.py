@@ -53,8 +53,9 @@ from oah.cli.parsing.spec_options import (
     session_options,
     to_submit_arguments,
 )
-from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.connection import Connection, pass_connection, pass_plain_connection
 from oah.cli.server_access.needs import Need, needs
+from oah.cli.server_access.session_keys import find_by_key
 
 if TYPE_CHECKING:
     from oah.client import Client, Event
@@ -213,16 +214,24 @@ def _print_output(events: Iterable[Event]) -> None:
 
 @run.command("list")
 @run_filter_options(STATUSES)
+@click.option("--session-key", "key", help="Show this key's whole conversation, and the turns that rewinds dropped.")
 @limit_option
 @json_option
-@pass_connection
+@pass_plain_connection
 def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
     """List runs, newest first.
 
     Inside a run, lists only that run's children.
     """
+    if (
+        options["session"]
+        and not options["key"]
+        and find_by_key(connection.client, options["session"], options["workspace"])
+    ):
+        options["key"] = options.pop("session")
     runs = connection.client.runs(limit=limit + 1, **omit_unset(**options))
-    print_list(runs, _COLUMNS, as_json=as_json, limit=limit)
+    columns = [*_COLUMNS[:3], ("DROPPED", field("dropped")), *_COLUMNS[3:]] if options["key"] else _COLUMNS
+    print_list(runs, columns, as_json=as_json, limit=limit)
 
 
 @run.command()

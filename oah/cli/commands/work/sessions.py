@@ -10,6 +10,7 @@ import click
 
 from oah.cli.commands.work.attach import attach_session
 from oah.cli.commands.work.diffs import apply, discard, publish, session_diff
+from oah.cli.commands.work.erase import erase
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
 from oah.cli.display.output import (
@@ -65,6 +66,7 @@ def session() -> None:
 
 
 session.add_command(attach_session)
+session.add_command(erase)
 for command in (send, messages, wake, files, upload, download, discard_uploads, session_diff, apply, discard, publish):
     session.add_command(command)
 

@@ -39,6 +39,8 @@ class Workspace:
     weight: int = 1
     max_active_runs: int | None = None
     max_queued_runs: int | None = None
+    idle_session_days: int | None = None
+    """Days without a run after which a session closes, even if it has files. None leaves that to the deployment."""
     runs_per_minute: int | None = None
     """Submit rate limit. None means unlimited."""
     runs_burst: int | None = None

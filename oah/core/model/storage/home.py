@@ -12,6 +12,8 @@ from oah.core.model.storage.artifact import blob_generation, is_checkpoint_key, 
 
 EMPTY_SNAPSHOT = "empty"
 """Stands for the snapshot of a session without files, which needs no blob."""
+MOVES_FILE = ".oah-moves.json"
+"""A file in a restored home that lists the session's former and new paths, until its transcripts have the new ones."""
 _MAX_WARNING_CHARACTERS = 1000
 
 

@@ -105,6 +105,11 @@ def find_use(idle: IdleSession) -> KeepReason | None:
     return None
 
 
+def has_plain_files(session: Session) -> bool:
+    """Return whether a session's files are in a directory of its own that git does not track."""
+    return session.cwd is None and session.repository is None and session.worktree is None
+
+
 def find_work(idle: IdleSession) -> KeepReason | None:
     """Return the kind of work that may exist only in this session. `FILES` applies unless its directory is empty."""
     session = idle.session

@@ -42,6 +42,12 @@ def require_same_fixed_fields(spec: SessionSpec, session: Session) -> None:
         )
 
 
+def find_descriptive_changes(spec: SessionSpec, session: Session) -> dict[str, object]:
+    """Return the changes that give a session the title and the labels that an update names. Its other labels stay."""
+    wanted = {"title": spec.title or session.title, "labels": {**session.labels, **spec.labels}}
+    return {name: value for name, value in wanted.items() if value != getattr(session, name)}
+
+
 def explain_excess_rights(spec: SessionSpec, session: Session, rules: AdmissionRules) -> str | None:
     """Return the warning for a run whose session allows more than its request has asked for."""
     names = [name for name, exceeds in EXCESS_RIGHTS.items() if exceeds(spec, session, rules)]

@@ -50,6 +50,14 @@ class SessionStorageStore(Protocol):
         """Yield the runs that do not exist."""
         ...
 
+    def find_completed_snapshot(self, session_id: str) -> str | None:
+        """Return the key of the snapshot that a session's last completed run has left."""
+        ...
+
+    def read_idle_limits(self) -> dict[WorkspaceId, timedelta]:
+        """Return the idle time after which a session closes, for the workspaces that set one."""
+        ...
+
     def find_idle(
         self, age: timedelta, workspace_id: WorkspaceId | None, *, with_kept: bool = True
     ) -> Iterator[IdleSession]:

@@ -122,6 +122,17 @@ class UploadStore(Protocol):
         """
         ...
 
+    def record_written(self, session_id: SessionId, upload: Upload) -> None:
+        """Record an upload that went directly to the session's directory."""
+        ...
+
+    def list_since(self, session_id: SessionId, run_id: RunId | None) -> Mapping[str, bool]:
+        """Return the paths that were uploaded since a run of the session started, and whether each is executable.
+
+        For any other `run_id`, all of the session's uploads are returned.
+        """
+        ...
+
     def pending_sizes(self, session_id: SessionId) -> Mapping[str, int]:
         """Return the size of each pending upload by path."""
         ...

@@ -30,19 +30,25 @@ function Prompt({ run }) {
     <details class="full-prompt"><summary>Full prompt</summary><${Code} text=${run.input} /></details>`;
 }
 
-function Turn(/** @type {Props} */ { run, session, cursor, children }) {
+function Turn(/** @type {Props} */ { run, session, cursor, isLast, children }) {
   const full = useApi(run.input_truncated && `runs/${run.id}`, {}, 0).data ?? run;
   const [finished, queued, publishes] = [isFinished(run), run.status === "queued", run.publish?.skip_agent];
   async function fork() {
-    navigate(href(`sessions/${(await post(`sessions/${session.id}/fork`, { run_id: run.id })).id}`));
+    navigate(href(`sessions/${(await post(`sessions/${run.session_id}/fork`, { run_id: run.id })).id}`));
   }
+  async function rewind() {
+    navigate(href(`sessions/${(await post(`sessions/${session.id}/fork`, { rewind: true })).id}`));
+  }
+  const isRewindable = session.key && !session.cwd && session.state === "open" && run.session_id === session.id;
   return html`<article class="stack">
     ${full.input && html`<${Prompt} run=${full} />`}
     ${children}
     ${run.attachments?.length > 0 && html`<div class="row attached">${run.attachments.map(({ name }) => html`<span class="chip">${name}</span>`)}</div>`}
     <div class="card padded stack">
       <div class="row spread">
-        <div class="row"><strong>${publishes ? "OAH" : run.agent}</strong><${Badge} state=${run.status} /></div>
+        <div class="row"><strong>${publishes ? "OAH" : run.agent}</strong><${Badge} state=${run.status} />
+          ${run.dropped && html`<span class="chip" title="The agent does not remember this turn.">Dropped by a rewind</span>`}
+        </div>
         <small class="row">
           ${!finished && !queued && html`<a href=${href(`runs/${run.id}`, { tab: "terminal" })}>Watch terminal</a>`}
           ${run.diff?.files > 0 && html`<a href=${withQuery({ tab: "changes", run: run.id, cursor })}>${count(run.diff.files, "file")} changed</a>`}
@@ -54,6 +60,16 @@ function Turn(/** @type {Props} */ { run, session, cursor, children }) {
       ${finished && html`<${PastActivity} run=${run} />`}
       ${!queued && !(finished && publishes) && html`<${Reply} run=${run} />`}
       <${RunNotices} run=${run} />
+      ${
+        can("run") &&
+        isRewindable &&
+        isLast &&
+        run.status === "failed" &&
+        html`<div class="row">
+        <${ActionButton} label="Rewind" action=${rewind} />
+        <small>Drop the turns and file changes since the last completed run.</small>
+      </div>`
+      }
     </div>
   </article>`;
 }
@@ -71,8 +87,8 @@ export function Conversation(/** @type {Props} */ { session, page, cursor }) {
     <div class="stack">
       <h2 class="unseen">Conversation</h2>
       <${Pager} page=${page} back="Newer" forward="Older" />
-      ${session.forked_from && !page.next_cursor && html`<p class="muted">Earlier turns are in session <${SessionLink} id=${session.forked_from} />, from which this one was forked.</p>`}
-      ${page.items.toReversed().map((run) => html`<${Turn} key=${run.id} run=${run} session=${session} cursor=${cursor}>${messagesOf(run.id)}<//>`)}
+      ${session.forked_from && !session.key && !page.next_cursor && html`<p class="muted">Earlier turns are in session <${SessionLink} id=${session.forked_from} />, from which this one was forked.</p>`}
+      ${page.items.toReversed().map((run) => html`<${Turn} key=${run.id} run=${run} session=${session} cursor=${cursor} isLast=${!cursor && run === page.items[0]}>${messagesOf(run.id)}<//>`)}
       ${!cursor && messagesOf(null)}
       ${!page.items.length && html`<${Card}><${Empty} title="No prompts yet" hint="Prompts and replies appear here." /><//>`}
     </div>

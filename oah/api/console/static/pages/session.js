@@ -157,9 +157,14 @@ function Spending(/** @type {Props} */ { session: { usage, workspace_id }, lates
 
 function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
   const { id, holds } = session;
-  const newest = useApi("runs", { session: id, limit: TURNS_PER_PAGE });
-  const older = useApi(cursor && "runs", { session: id, cursor, limit: TURNS_PER_PAGE });
-  const latest = newest.data?.items ?? [];
+  // A key's sessions are one conversation, which its latest session continues.
+  const named = session.key && { key: session.key, workspace: session.workspace_id };
+  const turns = named || { session: id };
+  const newest = useApi("runs", { ...turns, limit: TURNS_PER_PAGE });
+  const older = useApi(cursor && "runs", { ...turns, cursor, limit: TURNS_PER_PAGE });
+  const holder = useApi(named && session.state !== "open" && "sessions", named || {}).data?.items[0];
+  const successor = holder?.id !== id && holder;
+  const latest = newest.data?.items.filter((run) => run.session_id === id) ?? [];
   const toggle = holds.some(({ reason }) => reason === "paused") ? "resume" : "pause";
   const inGit = !reviewName(session) && (session.repository || session.worktree || latest.some((run) => run.diff));
   // The wide view hides the conversation, which holds the agent's question.
@@ -182,7 +187,8 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
     <div class="workbench ${wide ? "wide" : inGit ? "even" : ""}">
       <div class="stack talk">
         <${Loaded} resource=${cursor ? older : newest}>${(page) => html`<${Conversation} session=${session} page=${page} cursor=${cursor} />`}<//>
-        ${can("run") && !isAutomaticReview(session) && html`<${PromptBox} session=${session} />`}
+        ${successor && html`<p class="muted">This conversation continues in session <${SessionLink} id=${successor.id} />.</p>`}
+        ${can("run") && !successor && !isAutomaticReview(session) && html`<${PromptBox} session=${session} />`}
       </div>
       <div class="stack">
         <${Children} session=${session} />

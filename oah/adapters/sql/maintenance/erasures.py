@@ -1,0 +1,250 @@
+"""Delete every row that holds a session's content. Each statement reads only that session's rows, through an index."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import Column, Connection, delete, exists, func, literal_column, select, text, update
+
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
+from oah.adapters.sql.columns import in_values, now
+from oah.adapters.sql.db.rows import decode_description, session_from_row
+from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
+from oah.adapters.sql.runs.conversations import select_conversation
+from oah.adapters.sql.runs.list_filters import list_conditions
+from oah.adapters.sql.schema.blobs import deleted_sessions
+from oah.adapters.sql.schema.bus import bus_tables
+from oah.adapters.sql.schema.delegation import delegations
+from oah.adapters.sql.schema.erasures import erased_sessions, erasures
+from oah.adapters.sql.schema.fleet import breaker_holds, schedule_firings, schedules
+from oah.adapters.sql.schema.maintenance import audit, dead_letters, webhook_deliveries, webhooks
+from oah.adapters.sql.schema.messaging import agent_messages, mailboxes, message_keys, messages
+from oah.adapters.sql.schema.runs import (
+    ACTIVE,
+    QUEUED,
+    idempotency_keys,
+    run_attempts,
+    run_events,
+    run_steps,
+    runs,
+    session_owners,
+    sessions,
+    worker_commands,
+)
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+from oah.core.model.sessions.erasure import Erasure, ErasurePlan
+from oah.core.model.sessions.session import SessionState
+from oah.errors import NotFound
+from oah.ports.store.types import ListFilter
+
+_FORKED_FROM = {
+    "postgresql": ("home ->> 'forked_from'", "true"),
+    "sqlite": (
+        "CASE WHEN json_valid(home) THEN json_extract(home, '$.forked_from') END",
+        """home LIKE '%"forked_from"%'""",
+    ),
+}
+"""The expression and the predicate of `ix_sessions_forked_from` in each dialect."""
+
+
+class ErasureRepository(Repository):
+    """Repository for erasures. Implements `ErasureStore`, which documents the methods."""
+
+    def list_labelled(self, workspace_id: WorkspaceId, labels: Mapping[str, str]) -> list[SessionId]:
+        with self._database.read() as connection:
+            has_labels = list_conditions(
+                connection, sessions, ListFilter(labels=tuple(labels.items())), workspace_id, []
+            )
+            query = select(sessions.c.id, sessions.c.caller_key).where(sessions.c.workspace_id == workspace_id)
+            rows = connection.execute(query.where(*has_labels)).all()
+            found = {row.id for row in rows}
+            for key in {row.caller_key for row in rows} - {None}:
+                found.update(connection.scalars(select_conversation(workspace_id, key)))
+        return sorted(found)
+
+    def plan_erasure(self, workspace_id: WorkspaceId, session_ids: Collection[SessionId]) -> ErasurePlan:
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            covered, added = set[SessionId](), set(session_ids)
+            while added:
+                covered |= added
+                creators = select(runs.c.id).where(in_values(connection, runs.c.session_id, added))
+                added = _list_children(connection, added, creators) - covered
+            own = in_values(connection, runs.c.session_id, covered)
+            unfinished = (connection.scalars(select(runs.c.id).where(own, text(each))) for each in (ACTIVE, QUEUED))
+            return ErasurePlan(
+                workspace_id=workspace_id,
+                session_ids=tuple(sorted(covered)),
+                run_count=connection.execute(select(func.count()).where(own)).scalar_one(),
+                unfinished_run_ids=tuple(run_id for found in unfinished for run_id in found),
+                kept_forks=tuple(sorted(_list_forks(connection, covered))),
+            )
+
+    def begin_erasure(self, erasure_id: str, plan: ErasurePlan, *, by: str) -> None:
+        row = {"id": erasure_id, "workspace_id": plan.workspace_id, "run_count": plan.run_count, "created_by": by}
+        data = {"workspace_id": plan.workspace_id, "erasure_id": erasure_id}
+        with self._database.write() as connection:
+            connection.execute(erasures.insert().values(**row, kept_forks=list(plan.kept_forks), created_at=now()))
+            members = [{"erasure_id": erasure_id, "session_id": each} for each in plan.session_ids]
+            connection.execute(erased_sessions.insert(), members)
+            write_audit_entries(
+                connection, [build_audit_entry(by, "session.erased", each, data) for each in plan.session_ids]
+            )
+
+    def get_erasure(self, erasure_id: str, workspace_id: WorkspaceId | None) -> Erasure:
+        members = select(erased_sessions.c.session_id).filter_by(erasure_id=erasure_id)
+        with self._database.read() as connection:
+            row = connection.execute(select(erasures).filter_by(id=erasure_id)).first()
+            session_ids = tuple(sorted(connection.scalars(members)))
+        if row is None or workspace_id not in (None, row.workspace_id):
+            raise NotFound(f"erasure {erasure_id} not found")
+        plan = ErasurePlan(
+            workspace_id=row.workspace_id,
+            session_ids=session_ids,
+            run_count=row.run_count,
+            kept_forks=tuple(row.kept_forks),
+        )
+        return Erasure(
+            id=row.id, plan=plan, created_by=row.created_by, created_at=row.created_at, finished_at=row.finished_at
+        )
+
+    def list_unfinished_erasures(self) -> list[str]:
+        with self._database.read() as connection:
+            return sorted(connection.scalars(select(erasures.c.id).filter_by(finished_at=None)))
+
+    def list_remaining_sessions(self, erasure_id: str) -> list[SessionId]:
+        has_row = exists().where(sessions.c.id == erased_sessions.c.session_id)
+        query = select(erased_sessions.c.session_id).filter_by(erasure_id=erasure_id).where(has_row)
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            return sorted(connection.scalars(query))
+
+    def take_runs(self, erasure_id: str, session_id: SessionId, *, limit: int) -> list[RunId] | None:
+        with self._transaction([session_id]) as transaction:
+            connection = transaction.connection
+            self._database.prefer_index_scans(connection)
+            if not _is_quiet(transaction, session_id):
+                return None
+            run_ids = list(connection.scalars(select(runs.c.id).filter_by(session_id=session_id).limit(limit)))
+            for child in _list_children(connection, [session_id], run_ids):
+                transaction.insert_or_ignore(erased_sessions, erasure_id=erasure_id, session_id=child)
+            return run_ids
+
+    def delete_runs(self, session_id: SessionId, run_ids: Sequence[RunId]) -> None:
+        with self._transaction([session_id]) as transaction:
+            connection = transaction.connection
+            self._database.prefer_index_scans(connection)
+            if not _is_quiet(transaction, session_id):
+                return
+            keep_uncounted_endings(connection, run_ids)
+            _delete_bus_messages(connection, run_ids)
+            # The idempotency key of a request that steered a run names that request.
+            steers = connection.scalars(
+                select(worker_commands.c.request_id).where(worker_commands.c.run_id.in_(run_ids))
+            )
+            _delete(connection, [*run_ids, *filter(None, steers)], idempotency_keys.c.run_id)
+            _clear_audit_entries(connection, run_ids)
+            _delete(connection, run_ids, worker_commands.c.run_id, run_steps.c.run_id, run_attempts.c.run_id, runs.c.id)
+
+    def delete_session(self, session_id: SessionId) -> None:
+        with self._transaction([session_id]) as transaction:
+            connection = transaction.connection
+            self._database.prefer_index_scans(connection)
+            if not _is_quiet(transaction, session_id) or connection.scalar(
+                select(exists().where(runs.c.session_id == session_id))
+            ):
+                return
+            workspace_id = session_from_row(transaction.sessions[session_id]).workspace_id
+            letters = connection.scalars(select(dead_letters.c.id).filter_by(session_id=session_id))
+            own_schedules = select(schedules.c.id).filter_by(workspace_id=workspace_id, session_id=session_id)
+            schedule_ids = connection.scalars(own_schedules).all()
+            _clear_audit_entries(connection, [session_id, *letters, *schedule_ids])
+            _delete(connection, schedule_ids, schedule_firings.c.schedule_id, schedules.c.id)
+            _empty_mailbox(connection, session_id)
+            is_webhook = webhook_deliveries.c.webhook_id.in_(select(webhooks.c.id))
+            connection.execute(delete(webhook_deliveries).where(is_webhook).filter_by(session_id=session_id))
+            owned = (dead_letters, agent_messages, run_events, breaker_holds)
+            named = (idempotency_keys.c.run_id, sessions.c.id)
+            _delete(connection, [session_id], *(table.c.session_id for table in owned), *named)
+            transaction.insert_or_ignore(deleted_sessions, id=session_id, at=now())  # Release 0.9.0 reads only this.
+
+    def finish_erasure(self, erasure_id: str) -> None:
+        with self._database.write() as connection:
+            connection.execute(update(erasures).filter_by(id=erasure_id, finished_at=None).values(finished_at=now()))
+
+    def read_last_finish(self) -> datetime | None:
+        with self._database.read() as connection:
+            latest: datetime | None = connection.scalar(select(func.max(erasures.c.finished_at)))
+        return latest
+
+    def find_erased(self, session_ids: Sequence[SessionId]) -> list[SessionId]:
+        named = erased_sessions.c.session_id
+        with self._database.read() as connection:
+            query = select(named).where(in_values(connection, named, session_ids))
+            return sorted(set(connection.scalars(query.where(~exists().where(sessions.c.id == named)))))
+
+
+def _is_quiet(transaction: Transaction, session_id: SessionId) -> bool:
+    """Return whether a locked session exists, is closed, and has no agent that could still write to it."""
+    row = transaction.sessions.get(session_id)
+    if row is None or session_from_row(row).state is not SessionState.CLOSED:
+        return False
+    return not transaction.connection.scalar(select(exists().where(session_owners.c.session_id == session_id)))
+
+
+def _list_children(connection: Connection, session_ids: Collection[SessionId], creators: Any) -> set[SessionId]:
+    """Return the sessions that the runs `creators` have created, and the delegates of `session_ids`."""
+    created = select(sessions.c.id).where(sessions.c.parent_run_id.in_(creators), sessions.c.parent_run_id.is_not(None))
+    delegated = select(delegations.c.session_id).where(in_values(connection, delegations.c.lead, session_ids))
+    return {*connection.scalars(created), *connection.scalars(delegated)}
+
+
+def _list_forks(connection: Connection, session_ids: Collection[SessionId]) -> set[SessionId]:
+    """Return the other sessions that descend from these by one or more forks."""
+    source, is_indexed = _FORKED_FROM[connection.dialect.name]
+    forks, added = set[SessionId](), set(session_ids)
+    while added:
+        query = select(sessions.c.id).where(literal_column(f"({source})").in_(added), literal_column(f"({is_indexed})"))
+        added = set(connection.scalars(query)).difference(session_ids, forks)
+        forks |= added
+    return forks
+
+
+def _delete(connection: Connection, values: Sequence[str], *columns: Column[Any]) -> None:
+    for column in columns if values else ():
+        connection.execute(delete(column.table).where(column.in_(values)))
+
+
+def _clear_audit_entries(connection: Connection, subjects: Sequence[str]) -> None:
+    """Remove the details, such as an answer or a reason. The time, the actor and the action stay."""
+    entries = select(audit.c.id, audit.c.workspace_id).where(audit.c.subject.in_(subjects))
+    for entry in connection.execute(entries.where(audit.c.action != "session.erased")).all():
+        connection.execute(update(audit).filter_by(id=entry.id).values(data={"workspace_id": entry.workspace_id}))
+
+
+def _empty_mailbox(connection: Connection, session_id: SessionId) -> None:
+    """Delete a session's messages, and leave its empty mailbox to the sweep."""
+    expire = update(mailboxes).filter_by(session_id=session_id).values(session_id=None, expires_at=now(), messages=0)
+    boxes = connection.scalars(expire.returning(mailboxes.c.id)).all()
+    _delete(connection, boxes, messages.c.mailbox_id, message_keys.c.mailbox_id)
+
+
+def _delete_bus_messages(connection: Connection, run_ids: Sequence[RunId]) -> None:
+    """Delete the requests from the event bus that have started these runs, and the responses to them."""
+    inbox, outbox = bus_tables.inbox, bus_tables.outbox
+    for run in connection.execute(
+        select(runs.c.id, runs.c.workspace_id, runs.c.metadata).where(runs.c.id.in_(run_ids))
+    ).all():
+        request = {
+            "correlation_id": decode_description(run.metadata).get("bus_request_id"),
+            "workspace_id": run.workspace_id,
+        }
+        # Any caller can write that metadata, so only the request's own row proves the link.
+        if isinstance(request["correlation_id"], str) and connection.scalar(
+            select(inbox.c.seq).filter_by(**request, target=run.id)
+        ):
+            for table in (inbox, outbox):
+                connection.execute(delete(table).filter_by(**request))

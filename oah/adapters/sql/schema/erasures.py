@@ -1,0 +1,29 @@
+"""Tables for erasures. They hold only IDs, and never expire, because a worker can return after any time."""
+
+from __future__ import annotations
+
+from sqlalchemy import Column, ForeignKey, Index, Integer, Table, Text
+
+from oah.adapters.sql.columns import Json, Timestamp
+from oah.adapters.sql.schema.runs import metadata
+
+erasures = Table(
+    "erasures",
+    metadata,
+    Column("id", Text, primary_key=True),
+    Column("workspace_id", Text, nullable=False),
+    Column("run_count", Integer, nullable=False),
+    Column("kept_forks", Json, nullable=False),
+    Column("created_by", Text, nullable=False),
+    Column("created_at", Timestamp, nullable=False),
+    Column("finished_at", Timestamp),
+    Index("ix_erasures_finished_at", "finished_at"),
+)
+
+erased_sessions = Table(
+    "erased_sessions",
+    metadata,
+    Column("erasure_id", Text, ForeignKey("erasures.id"), primary_key=True),
+    Column("session_id", Text, primary_key=True),
+    Index("ix_erased_sessions_session_id", "session_id"),
+)

@@ -1,0 +1,120 @@
+"""Routes that erase sessions and conversations."""
+
+from __future__ import annotations
+
+from typing import Self
+
+from fastapi import APIRouter
+from pydantic import Field, model_validator
+from starlette.responses import Response
+
+from oah.api.auth import Caller, needs_scope
+from oah.api.openapi.responses import returns
+from oah.api.schemas.requests import Filter, PathId, SessionKey
+from oah.api.schemas.responses import format_timestamp, json_response
+from oah.api.state import ApiState, ApiStateDep
+from oah.core import documents
+from oah.core.model.access.workspace import Scope
+from oah.core.model.ids import SessionId
+from oah.core.model.sessions.erasure import Erasure, ErasurePlan
+from oah.core.policy.access import admission
+from oah.core.specs.base import Body
+from oah.errors import NotFound
+from oah.ports.store.sessions.short_ids import IdKind
+from oah.services.access import workspaces
+from oah.services.maintenance.erasure import Eraser
+
+router = APIRouter(prefix="/v1/erasures", tags=["sessions"])
+
+
+class ErasureBody(Body):
+    """The sessions to erase. Give exactly one of `session_id`, `key` and `labels`."""
+
+    session_id: Filter = Field(default=None, description="One session.")
+    key: SessionKey | None = Field(default=None, description="Every session that has had this key.")
+    labels: dict[str, str] | None = Field(
+        default=None,
+        min_length=1,
+        description="The sessions with all these labels, and the rest of their conversations.",
+    )
+    workspace: Filter = Field(default=None, description="Workspace name or ID. Defaults to the API key's workspace.")
+    cancel: bool = Field(
+        default=False, description="Cancel queued and active runs. Otherwise they prevent the erasure."
+    )
+    dry_run: bool = Field(default=False, description="Only return what would be erased.")
+
+    @model_validator(mode="after")
+    def _require_one_selector(self) -> Self:
+        if [self.session_id, self.key, self.labels].count(None) != 2:
+            raise ValueError("give exactly one of session_id, key and labels")
+        return self
+
+
+@router.post("", **returns(documents.Erasure), **needs_scope(Scope.OPERATE))
+def create_erasure(body: ErasureBody, state: ApiStateDep, caller: Caller) -> Response:
+    """Delete sessions with their runs, events, messages, files and children. This cannot be undone.
+
+    Returns 409 if a run has not finished, unless `cancel` is set. An erasure in the state `erasing` finishes by itself.
+    """
+    context = state.context
+    plan = _plan(state, caller, body)
+    if body.dry_run:
+        return json_response(_describe_plan(plan))
+    if not plan.session_ids:
+        raise NotFound("no session matches, so nothing was erased")
+    eraser = Eraser(
+        store=context.store,
+        broker=context.broker,
+        blobs=context.blobs,
+        clock=context.clock,
+        ids=context.ids,
+        telemetry=context.telemetry,
+    )
+    return json_response(_describe(eraser.start(plan, state.epoch(), cancel=body.cancel, by=caller.actor)))
+
+
+@router.get("/{erasure_id}", **returns(documents.Erasure), **needs_scope(Scope.READ))
+def get_erasure(erasure_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """Get an erasure and its state."""
+    return json_response(_describe(state.context.store.erasures.get_erasure(erasure_id, caller.workspace_id)))
+
+
+def _plan(state: ApiState, caller: Caller, body: ErasureBody) -> ErasurePlan:
+    store = state.context.store
+    workspace_id = workspaces.resolve(store.access, body.workspace, caller.workspace_id)
+    if body.session_id is not None:
+        session_id = SessionId(state.expand_id(caller, IdKind.SESSION, body.session_id))
+        session = store.sessions.get_session(session_id, workspace_id if body.workspace else caller.workspace_id)
+        return store.erasures.plan_erasure(session.workspace_id, [session.id])
+    if body.key is not None:
+        selected = [each.id for each in store.sessions.list_conversation(workspace_id, body.key)]
+    else:
+        admission.validate_document(body.labels or {}, field_name="labels", rules=state.context.rules)
+        selected = store.erasures.list_labelled(workspace_id, body.labels or {})
+    return store.erasures.plan_erasure(workspace_id, selected)
+
+
+def _describe_plan(plan: ErasurePlan) -> documents.Erasure:
+    return {
+        "id": None,
+        "workspace_id": plan.workspace_id,
+        "state": "planned",
+        "session_ids": list(plan.session_ids),
+        "run_count": plan.run_count,
+        "unfinished_run_ids": list(plan.unfinished_run_ids),
+        "kept_forks": list(plan.kept_forks),
+        "created_by": None,
+        "created_at": None,
+        "finished_at": None,
+    }
+
+
+def _describe(erasure: Erasure) -> documents.Erasure:
+    return {
+        **_describe_plan(erasure.plan),
+        "id": erasure.id,
+        "state": "erasing" if erasure.finished_at is None else "erased",
+        "created_by": erasure.created_by,
+        "created_at": format_timestamp(erasure.created_at),
+        "finished_at": format_timestamp(erasure.finished_at),
+    }

@@ -1,0 +1,36 @@
+"""Erasures, which delete sessions with everything that they contain."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ErasurePlan:
+    """The data that an erasure covers.
+
+    Attributes:
+        session_ids: The selected sessions, and all sessions that their agents have created.
+        unfinished_run_ids: Their queued and active runs.
+        kept_forks: The other sessions that were forked from them. Each has a copy of the conversation, and stays.
+    """
+
+    workspace_id: WorkspaceId
+    session_ids: tuple[SessionId, ...]
+    run_count: int
+    unfinished_run_ids: tuple[RunId, ...] = ()
+    kept_forks: tuple[SessionId, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Erasure:
+    """A plan that has been started. `finished_at` is set once the database and the blob store hold none of its data."""
+
+    id: str
+    plan: ErasurePlan
+    created_by: str
+    created_at: datetime
+    finished_at: datetime | None = None

@@ -1,0 +1,213 @@
+"""An erasure leaves none of a conversation's content in any store or on any disk, and touches nothing else."""
+
+import base64
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from oah.adapters.homes.snapshots.store import zstd
+from oah.adapters.sql.schema.runs import metadata
+from oah.cli.main import oah
+from oah.client import Client, KeyedSession
+from oah.errors import Conflict, Forbidden, NotFound
+from oah.services.maintenance.erasure import Eraser
+from tests.support import eventually
+from tests.support.agents.scripted_agent import ASK, failure, hold, reply
+from tests.support.harnesses.api import SwitchablePort
+from tests.support.harnesses.attempts import AGENT
+from tests.support.harnesses.store_driver import RawDatabase
+
+pytestmark = pytest.mark.expensive
+
+SECRET, NEIGHBOUR = "hunter2marker", "neighbourmarker"
+TABLES = {
+    "An erasure deletes the rows of its sessions.": """
+        sessions runs run_attempts run_events run_steps run_settings idempotency_keys session_keys session_uploads
+        upload_log worker_commands dead_letters webhook_deliveries agent_messages messages message_keys schedules
+        schedule_firings breaker_holds session_activity idle_verdicts delegations reported_runs wake_chains bus_routes
+        bus_inbox bus_outbox blob_chunks
+    """,
+    "An erasure removes the details.": "audit",
+    "The rows hold only IDs, counters and usage.": """
+        erasures erased_sessions deleted_sessions session_owners uncounted_endings job_items workspace_counters
+        workspace_rates mailbox_counters workspace_usage actor_usage repository_usage review_totals pool_totals
+        usage_totals totals_cursor pull_requests provider_holds forge_requests dispatch_epochs
+        group_cursors group_leases
+    """,
+    "The rows belong to a workspace or to the deployment, not to a session.": """
+        workspaces workers api_keys logins terminal_logins secrets bound_secrets pool_reservations scale_decisions
+        rollouts pauses worker_cordons caps storage_formats budgets breakers jobs webhooks mailboxes repositories
+        watches watch_threads watch_named_items changes change_members change_firings bus_identity bus_handlers
+    """,
+}
+
+
+def test_every_table_is_classified():
+    assert sorted(metadata.tables) == sorted(" ".join(TABLES.values()).split())
+
+
+def read_redis(site):
+    def call(*words):
+        return site.resources.broker._connection.execute([words])[0]
+
+    readers = {"string": ["GET"], "hash": ["HGETALL"], "set": ["SMEMBERS"], "stream": ["XRANGE", "-", "+"]}
+    readers |= {"list": ["LRANGE", 0, -1], "zset": ["ZRANGE", 0, -1], "none": ["TYPE"]}
+    contents = {}
+    for key in call("KEYS", "*"):
+        kind = call("TYPE", key)
+        command, *arguments = readers[kind.decode() if isinstance(kind, bytes) else kind]
+        contents[repr(key)] = repr((key, call(command, key, *arguments))).encode()
+    return contents
+
+
+def find_marker(site, marker):
+    """Return the tables, Redis keys and files that contain a marker, also in base64 or compressed."""
+    forms = (marker.encode(), base64.b64encode(marker.encode())[:12])
+    with RawDatabase(site.database_url).connect() as query:
+        contents = {name: repr(query(f"SELECT * FROM {name}")).encode() for name in metadata.tables}
+    contents |= read_redis(site)
+    for path in site.root.rglob("*"):
+        if path.is_file() and ".db" not in path.name:
+            data = path.read_bytes()
+            is_compressed = data.startswith(b"\x28\xb5\x2f\xfd")
+            contents[str(path.relative_to(site.root))] = bytes(path) + (
+                zstd.decompress(data) if is_compressed else data
+            )
+    return sorted(name for name, content in contents.items() if any(form in content for form in forms))
+
+
+def act(site, marker, result):
+    def fill_everything(turn):
+        for directory in (turn.spec.cwd, turn.spec.home):
+            Path(directory, f"{marker}.txt").write_text(marker)
+        turn.control.on_output(marker)
+        turn.call_tool(f"echo {marker}")
+        with Client(site.command_env["OAH_API_URL"], turn.env["OAH_RUN_KEY"]) as inside:
+            inside.create_session(title=marker, instructions=marker)
+            with pytest.raises(Forbidden):
+                inside.erase(turn.spec.session_id)
+        return result
+
+    return fill_everything
+
+
+def converse(site, marker):
+    """Send a marker through a conversation that is rewound once. Return the ID of its latest session."""
+    client = site.client
+    fields = {"title": marker, "labels": {marker: marker}, "metadata": {"a": marker}, "env": {"A": marker}}
+    fields["mcp_servers"] = {"notes": {"command": marker}}
+
+    def send(action, **settings):
+        site.agent.will(action)
+        options = {
+            "metadata": {"a": marker},
+            "attachments": [marker.encode()],
+            "idempotency_key": f"{marker}{len(site.agent.turns)}",
+        }
+        return client.submit(KeyedSession(marker, AGENT, update=True, **fields, **settings), marker, **options)["id"]
+
+    first = site.result(send(act(site, marker, reply(marker)), instructions=marker))
+    assert first["error"] is None
+    session = first["session_id"]
+    client.upload_file(session, f"up-{marker}", marker)
+    asking = send(ASK)
+    site.agent.will(failure("provider_error", error_message=marker))
+    client.send_input(site.await_question(asking), "2", reason=marker)
+    site.result(asking)
+    client.note(asking, marker)
+    site.agent.will(failure("provider_error", error_message=marker))
+    client.requeue(asking, reason=marker)
+    site.result(asking)
+    session = client.fork_session(session, rewind=True)["id"]
+    site.result(send(reply(marker)))
+    client.send_to_session(session, marker)
+    eventually(lambda: [each["status"] for each in client.runs(session=session)] == ["completed"] * 2, within=20)
+    client.create_schedule(f"every-{marker}", "@yearly", run={"input": marker}, session_id=session)
+    # No leader delivers webhooks here. A delivery stores its body at its first attempt.
+    RawDatabase(site.database_url).query("UPDATE webhook_deliveries SET body = ? WHERE body IS NULL", marker)
+    return session
+
+
+def finish(site, erasure):
+    """Continue an erasure as the leader does."""
+    resources = site.resources
+    ports = {name: getattr(resources, name) for name in ("store", "broker", "clock", "ids", "telemetry")}
+    eraser = Eraser(**ports, blobs=resources.blobs)
+    eventually(lambda: eraser.advance_all() or site.client.erasure(erasure)["state"] == "erased", within=30)
+
+
+def test_erasure_leaves_nothing_of_a_conversation_and_all_of_its_neighbour(site):
+    client = site.client
+    client.create_webhook("https://example.test/hook", events=["run.completed", "run.failed"])
+    away = site.start_worker("away")
+    converse(site, NEIGHBOUR)
+    session = converse(site, SECRET)
+    away.drain()
+    away.close()
+    site.session = session
+    present = site.start_worker()
+    site.agent.will(act(site, SECRET, reply(SECRET)))
+    site.run(SECRET)
+    assert {"runs", "audit", "webhook_deliveries", "messages", "run_settings"} <= set(find_marker(site, SECRET))
+    neighbour, usage = find_marker(site, NEIGHBOUR), client.usage("default")
+
+    erasure = client.erase(key=SECRET)
+    assert (len(erasure["session_ids"]), erasure["run_count"], erasure["kept_forks"]) == (4, 5, [])
+    finish(site, erasure)
+    present.context.cleanup()
+    assert {Path(name).parts[0] for name in find_marker(site, SECRET)} == {"away"}
+    site.start_worker("away").context.cleanup()
+    assert find_marker(site, SECRET) == []
+    assert (find_marker(site, NEIGHBOUR), client.usage("default")) == (neighbour, usage)
+    assert len(client.audit(action="session.erased")) == 4
+
+
+def test_active_work_needs_cancel_and_a_fork_stays(site):
+    site.agent.will("echo kept > file", hold)
+    site.run()
+    fork = site.client.fork_session(site.session)["id"]
+    run = site.submit()
+    site.agent.await_hold()
+    assert site.client.erase(site.session, dry_run=True)["unfinished_run_ids"] == [run]
+    with pytest.raises(Conflict, match="nothing was erased"):
+        site.client.erase(site.session)
+    erasure = site.client.erase(site.session, cancel=True)
+    assert erasure["kept_forks"] == [fork]
+    finish(site, erasure)
+    with pytest.raises(NotFound):
+        site.client.session(site.session)
+    assert site.client.download_file(fork, "file") == b"kept\n"
+
+
+def test_interrupted_erasure_blocks_reopening_and_finishes_later(site):
+    site.agent.will(["echo a > file", reply(tree_empty=True)])
+    site.run()
+    site.worker.await_empty()
+    resources, blobs = site.resources, SwitchablePort(site.resources.blobs)
+    blobs.off()
+    ports = {name: getattr(resources, name) for name in ("store", "broker", "clock", "ids", "telemetry")}
+    plan = site.store.erasures.plan_erasure("default", [site.session])
+    erasure = Eraser(**ports, blobs=blobs).start(plan, None, cancel=False, by="test")
+    assert site.client.erasure(erasure.id)["state"] == "erasing"
+    with pytest.raises(Conflict, match="being erased"):
+        site.client.reopen_session(site.session)
+    finish(site, erasure.id)
+    assert list(resources.blobs.keys(f"homes/{site.session}/")) == []
+
+
+def test_command_asks_first_and_takes_a_label(site):
+    def erase(*words, **options):
+        return CliRunner().invoke(oah, ["session", "erase", *words], env=site.command_env, **options)
+
+    first = site.client.create_session(AGENT, key="ticket-7")["id"]
+    second = site.client.fork_session(first, rewind=True)["id"]
+    site.client.update_session(second, labels={"customer": "7"})
+    other = site.client.create_session(AGENT, labels={"customer": "8"})["id"]
+    assert erase("--label", "customer=7", "--dry-run").stdout.split()[:2] == [first, second]
+    assert [erase("ticket-7", input="n\n").exit_code, erase().exit_code, len(site.client.sessions())] == [130, 2, 3]
+    assert "erased: 2 session(s)" in erase("ticket-7", input="y\n").stdout
+    assert [each["id"] for each in site.client.sessions()] == [other]
+    runner = site.client.create_key("application", scopes=["run"], workspace="default")["secret"]
+    with Client(site.command_env["OAH_API_URL"], runner) as application, pytest.raises(Forbidden):
+        application.erase(other)
