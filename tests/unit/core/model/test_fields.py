@@ -45,4 +45,4 @@ def test_every_nested_field_is_known_to_name_a_path_or_not(spec, table):
 
 def test_update_takes_exactly_the_changeable_fields():
     changeable = {name for name, rule in SESSION_FIELDS.items() if rule.update is not Update.FIXED}
-    assert SessionChanges.model_fields.keys() - {"own_permissions"} == changeable
+    assert SessionChanges.model_fields.keys() - {"own_permissions", "withdraw_approvals"} == changeable

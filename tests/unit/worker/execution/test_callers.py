@@ -33,7 +33,7 @@ def get_session(session_id, _workspace_id=None):
 
 
 STORE = SimpleNamespace(
-    sessions=SimpleNamespace(get_session=get_session),
+    sessions=SimpleNamespace(get_session=get_session, get_acting_session=get_session),
     runs=SimpleNamespace(get_run=lambda run_id, _: SimpleNamespace(session_id=run_id.removeprefix("run_of_"))),
 )
 
