@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, bindparam, delete, exists, func, or_, select, text, union_all
+from sqlalchemy import ColumnElement, Connection, delete, exists, func, or_, select, text, union_all
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.breakers.comparison import is_in_lane, read_comparison
@@ -50,12 +50,7 @@ from oah.errors import NotFound
 log = logging.getLogger(__name__)
 
 _ACTOR = "system"
-_FIND_AFFECTED = Statement(
-    select(breakers.c.id).where(
-        breakers.c.failures > 0,
-        is_among(breakers.c.id, "ids") | (IS_OPEN & (breakers.c.workspace_id == bindparam("workspace"))),
-    )
-)
+_FIND_FAILING = Statement(select(breakers.c.id).where(is_among(breakers.c.id, "ids"), breakers.c.failures > 0))
 _STEP = run_steps.c
 _HAS_TOOL_CALL = exists().where(_STEP.run_id == runs.c.id, _STEP.attempt == runs.c.attempt, _STEP.kind == StepKind.TOOL)
 _HAS_ACTIVE_RUN = select(runs.c.id).where(runs.c.session_id == breaker_holds.c.session_id, text(ACTIVE)).exists()
@@ -81,14 +76,17 @@ class BreakerRepository(Repository):
             return policy.may_return(before, failure, candidate, timestamp)
 
     def record_success(self, circuits: Sequence[Circuit], started_at: datetime) -> None:
+        ids = [each.id for each in circuits]
+        workspace_id = circuits[0].workspace_id
         with self._database.lookup() as sql:
-            ids = [each.id for each in circuits]
-            affected = [row.id for row in sql.execute(_FIND_AFFECTED, ids=ids, workspace=circuits[0].workspace_id)()]
-        if not affected:
-            return
+            read_failing = sql.execute(_FIND_FAILING, ids=ids)
+            has_open_breaker = workspace_id in sql.read_open_breakers()
+            if not (read_failing() or has_open_breaker):
+                return
         with self._database.read() as connection:
             timestamp = connection.execute(select(now())).scalar_one()
-            found = read_breakers(connection, breakers.c.id.in_(affected))
+            is_affected = breakers.c.id.in_(ids) | (IS_OPEN & (breakers.c.workspace_id == workspace_id))
+            found = read_breakers(connection, is_affected, breakers.c.failures > 0)
         for seen in (each for each in found if policy.add_success(each, circuits, started_at, timestamp) != each):
             with self._database.write() as connection:
                 if breaker := _lock(connection, seen.circuit.id):
