@@ -157,6 +157,20 @@ def test_approval_names_the_sessions_key_and_a_refusal_takes_a_reason(page, clie
     expect(page.locator("dd").get_by_text(client.identity()["name"], exact=True)).to_be_visible()
 
 
+def test_rewound_key_is_one_conversation(page, client):
+    first = submit(client, "coder", json.dumps([["say", "Hello."]]), key="ticket-8")
+    client.submit(first["session_id"], json.dumps([["respond", {"error": {"code": -32602, "message": "no"}}]]))
+    page.goto(f"#/sessions/{first['session_id']}")
+    button(page, "Rewind").click()
+    expect(page).not_to_have_url(re.compile(first["session_id"]))
+    expect(page.get_by_role("article")).to_have_count(2)
+    expect(page.get_by_role("article").last).to_contain_text("Dropped by a rewind")
+    expect(page.get_by_role("article").first).not_to_contain_text("Dropped")
+    page.goto(f"#/sessions/{first['session_id']}")
+    expect(page.get_by_text("This conversation continues in session")).to_be_visible()
+    expect(page.get_by_label("Prompt")).to_have_count(0)
+
+
 def test_step_is_not_shown_as_running_before_its_approval(page, client):
     run = submit(client, "coder", json.dumps([["ask", "rm -r dist"]]))
     page.goto(f"#/sessions/{run['session_id']}")

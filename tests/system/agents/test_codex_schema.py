@@ -43,7 +43,7 @@ def test_requests_have_only_fields_that_the_schema_defines(schemas, program):
     client.set_title("title")
     for mode, text in zip(MODES, ("/compact", "/review", "/review the parser"), strict=True):
         client.set_mode(mode)
-        client.prompt(text)
+        client.prompt(text, is_command=True)
         client.prompt("work", [IMAGE])
     program.send({"method": "turn/started", "params": {"threadId": "own", "turn": {"id": "1"}}})
     client.steer("more")
