@@ -92,6 +92,10 @@ class ConfinedFile:
             self.remove()
         self.create(data)
 
+    def move_to(self, name: str) -> None:
+        """Rename the file within its `Directory`, in place of any file or link with that name."""
+        self.directory.call(operations.move_file, self.name, name)
+
     def remove(self) -> None:
         """Remove the file."""
         self.directory.call(operations.remove_file, self.name)

@@ -66,6 +66,12 @@ def remove_file(root: str, name: str) -> None:
         os.unlink(last, dir_fd=parent)
 
 
+def move_file(root: str, name: str, target: str) -> None:
+    """Rename an entry, in place of any file or link with the name `target`."""
+    with open_parent(root, name) as (parent, last), open_parent(root, target) as (new_parent, new_last):
+        os.rename(last, new_last, src_dir_fd=parent, dst_dir_fd=new_parent)
+
+
 def remove_directory(root: str, name: str) -> None:
     """Remove an empty directory."""
     with open_parent(root, name) as (parent, last):

@@ -47,10 +47,7 @@ class Baseline(Protocol):
     """The state of a git working tree before a run. No method raises."""
 
     def reuse_inspection(self, tree: str) -> None:
-        """Accept `tree` as the git tree of the current files.
-
-        If it equals the baseline's tree, the diffs need not stage the files again.
-        """
+        """Accept `tree` as the git tree of the current files, so that the next diffs need not stage them again."""
         ...
 
     def diff(self) -> DiffSummary:

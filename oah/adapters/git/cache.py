@@ -45,10 +45,15 @@ class RepositoryCache:
             yield
 
     def update(self) -> None:
-        """Fetch from the server, which also proves that the session's credential may read the cached data."""
-        git, url = self.git, self.git.locate(self.git.repository.url)
-        head = git.remote(git.private, "ls-remote", "--symref", "--", url, "HEAD")
+        """Fetch from the server if any of its refs has moved.
+
+        Listing them also proves that the session's credential may read the cached data.
+        """
+        head = self.git.list_refs(self.git.repository.url)
         with self.locked():
+            if self._has_refs(head):
+                self.path.touch()
+                return
             try:
                 self._fetch(head, self.history)
             except AgentError as error:
@@ -96,6 +101,18 @@ class RepositoryCache:
             self.git.local(self.path, "cat-file", "blob", blob[1], into=content)
             content.seek(0)
             return content.read(limit + 1)
+
+    def _has_refs(self, listing: str) -> bool:
+        """Return whether the cache's branches, tags and default branch are exactly those of the server's listing."""
+        default = re.match(r"ref: (refs/heads/\S+)", listing)
+        if default is None or not (self.path / "HEAD").exists():
+            return False
+        refs = re.findall(r"(?m)^(\w+)\t(refs/(?:heads|tags)/[^^\n]+)$", listing)
+        on_server = {f"{'*' if ref == default[1] else ''}{commit} {ref}" for commit, ref in refs}
+        # Asking for an object's type makes git fail if the cache has lost that object.
+        line = "--format=%(if)%(HEAD)%(then)*%(end)%(if)%(objecttype)%(then)%(objectname)%(end) %(refname)"
+        cached = self.git.query(self.path, "for-each-ref", line, "refs/heads", "refs/tags")
+        return on_server == set(cached.split("\n"))
 
     def _seed(self, history: StoredHistory) -> None:
         """Fill a new cache with the git packs and refs that the blob store has for the repository.

@@ -48,9 +48,10 @@ def read_branches(
     branches = _read_merges(clone, branches)
     tip = remote or branches.synced
     published = branches.unmerged(tip) & {tip, branches.synced, *pushed} | branches.unmerged(closed) & {closed}
-    return (
-        replace(branches, landings=_find_landings(clone, branches, tip, published)) if tip and published else branches
-    )
+    has_base = any(base in branches.commits[each].parents for each in branches.history(tip))
+    if not (tip and published) or has_base:  # Only a newer commit of the base branch can have the published changes.
+        return branches
+    return replace(branches, landings=_find_landings(clone, branches, tip, published))
 
 
 def _read_merges(clone: GitClone, branches: Branches) -> Branches:

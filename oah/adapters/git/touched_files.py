@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import tempfile
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -45,6 +46,37 @@ class PendingPush:
         if fork:
             proposed |= differences[fork] if fork in differences else self._compare(fork)
         return TouchedFiles(unpushed=unpushed, proposed=proposed)
+
+    def list_filtered(self) -> dict[str, list[str]]:
+        """Return the paths with new content in any unpushed commit, by the filter that `commit` names for them.
+
+        A moved file has no new content. LFS is left out, because OAH provides it.
+        """
+        git, repository = self.git, self.repository
+        if not git.query(repository, "grep", "-l", "filter=", self.commit, "--", ":(glob)**/.gitattributes"):
+            return {}
+        known = self._keep_existing((self.base_head, self.replaces, self.start))
+        commits = git.local(repository, "rev-list", self.commit, "--not", *known)
+        options = (
+            "--stdin",
+            "-c",
+            "--root",
+            "--no-commit-id",
+            "-r",
+            "-z",
+            "--name-only",
+            "-M100%",
+            "--diff-filter=AMT",
+        )
+        paths = git.local(repository, "diff-tree", *options, stdin=f"{commits}\n".encode())
+        git.local(repository, "read-tree", self.commit)
+        listing = git.local(repository, "check-attr", "--cached", "-z", "--stdin", "filter", stdin=os.fsencode(paths))
+        fields = listing.split("\0")
+        found: dict[str, list[str]] = {}
+        for path, name in sorted(set(zip(fields[::3], fields[2::3], strict=False))):
+            if name not in ("unspecified", "unset", "set", "lfs"):
+                found.setdefault(name, []).append(path)
+        return found
 
     def format_patch(self, paths: Sequence[str], *, limit: int) -> tuple[bytes, bool]:
         """Return a patch from the server's version of `paths` to `commit`, and whether the patch is complete.

@@ -65,6 +65,11 @@ _FAILURES = (
         "check the repository's key and its permissions",
     ),
 )
+_LISTED_REFS = ("HEAD", "refs/heads/*", "refs/tags/*")
+
+
+def _may_redirect(url: str) -> bool:
+    return url.startswith("http") and not url.rstrip("/").endswith(".git")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,15 +89,27 @@ class GitTransport:
 
         Redirects are disabled in git, because git would follow them to any host.
         """
-        if url.startswith("http") and not url.rstrip("/").endswith(".git") and url not in self._located:
-            try:
-                self.remote(self.private, "ls-remote", "--", url, "HEAD")
-                self._located[url] = url
-            except AgentError as error:
-                if not re.search(r"error: 30\d", error.message):
-                    raise
-                self._located[url] = f"{url.rstrip('/')}.git"
+        if _may_redirect(url) and url not in self._located:
+            self._try_listing(url)
         return self._located.get(url, url)
+
+    def list_refs(self, url: str) -> str:
+        """Return the server's `HEAD`, branches and tags, as `git ls-remote --symref` lists them."""
+        listing = self._try_listing(url)
+        return self.list_refs(url) if listing is None else listing
+
+    def _try_listing(self, url: str) -> str | None:
+        """List the refs, and remember the URL. After a redirect, remember its `.git` form and return None."""
+        located = self._located.get(url, url)
+        try:
+            listing = self.remote(self.private, "ls-remote", "--symref", "--", located, *_LISTED_REFS)
+        except AgentError as error:
+            if not (_may_redirect(located) and re.search(r"error: 30\d", error.message)):
+                raise
+            self._located[url] = f"{url.rstrip('/')}.git"
+            return None
+        self._located[url] = located
+        return listing
 
     def local(self, cwd: Path, *arguments: str, stdin: bytes = b"", into: IO[bytes] | None = None) -> str:
         """Run a command that needs no server, and return its output unless that goes `into` a file."""

@@ -10,7 +10,7 @@ from oah.core.parsing.text import reveal_controls
 from oah.core.policy.repositories import sensitive_files as policy
 from oah.core.policy.repositories.publishing import name_files
 from oah.errors import AgentError
-from oah.ports.repositories import Remote
+from oah.ports.repositories import PreparedPush
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
 
 _MASK_MARGIN_BYTES = 100_000
@@ -37,13 +37,13 @@ class SensitiveChanges:
         branches: Branches,
         repository: GitRepository,
         *,
-        remote: Remote,
+        push: PreparedPush,
         record: CheckoutRecord,
         tools: AttemptTools,
     ) -> None:
         """Warn about the head's unpushed sensitive changes. Raises AgentError `publish_held` if they must wait."""
-        head, base = branches.head, record.state.base_commit
-        touched = remote.list_touched(head, base=base, replaces=branches.remote)
+        head = branches.head
+        touched = push.list_touched()
         patterns = (*self._agent_files, *repository.sensitive_files)
         self.proposed = policy.select_sensitive(touched.proposed, patterns)
         if head == branches.remote:
@@ -54,9 +54,7 @@ class SensitiveChanges:
                 record.warn(policy.WARNING + name_files(paths))
             return
         limit = policy.MAX_PATCH_CHARACTERS
-        data, is_complete = remote.format_patch(
-            head, paths, base=base, replaces=branches.remote, limit=limit + _MASK_MARGIN_BYTES
-        )
+        data, is_complete = push.format_patch(paths, limit + _MASK_MARGIN_BYTES)
         patch = reveal_controls(tools.hide(data.decode(errors="replace")))
         hold = HeldCommit(
             commit=head,

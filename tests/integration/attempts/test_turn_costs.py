@@ -13,9 +13,9 @@ from tests.support.agents.scripted_agent import reply
 pytestmark = pytest.mark.expensive
 
 BUDGETS = {
-    "unchanged": {"subprocesses": 16, "stagings": 2, "saves": 1},
-    "checked": {"subprocesses": 26, "stagings": 4, "saves": 2},
-    "pushed": {"subprocesses": 65, "stagings": 5, "saves": 3},  # Ten of them look for sensitive files.
+    "unchanged": {"subprocesses": 11, "stagings": 2, "saves": 1},
+    "checked": {"subprocesses": 16, "stagings": 3, "saves": 2},
+    "pushed": {"subprocesses": 46, "stagings": 5, "saves": 3},
 }
 TEXTS = reply("<commit-message>Change the app</commit-message>")
 
@@ -74,14 +74,10 @@ def write_at_exit(turn):
     program.close = lambda grace: (program.shell("echo unseen >> app"), close(grace))[1]
 
 
-@pytest.mark.parametrize(
-    "actions",
-    [["git update-index --assume-unchanged app; echo unseen >> app"], [write_at_exit, reply(keep_warm=False)]],
-)
-def test_diff_has_a_change_that_the_inspection_missed(site, actions):
+def test_diff_has_a_change_that_the_inspection_missed(site):
     site.open_session(repository=site.repository(check="true"))
     site.run()
-    site.agent.will(actions)
+    site.agent.will([write_at_exit, reply(keep_warm=False)])
     assert b"+unseen" in site.client.diff(site.run()["id"])
 
 

@@ -265,6 +265,8 @@ SLOW_VARIANTS = (
     *(f"model/test_scaling_faults.py::test_random_faults_*[{seed}]" for seed in range(2, 6)),
     *(f"model/test_snapshot_machine.py::test_runs_start_*[{seed}]" for seed in (2, 3)),
     *(f"model/test_watch_life.py::test_no_run_*[3-{seed}-sqlite]" for seed in (1, 2)),
+    # The changes of the index stay, and the tests of `apply` keep the shapes.
+    "integration/attempts/test_reviewed_diff.py::test_sessions_diff_*[shape-*",
     # The same machine stays on Valkey, and fakeredis keeps the broker's contract.
     "model/test_broker_machine.py::test_on_fakeredis",
     # Another case of the same test stays.

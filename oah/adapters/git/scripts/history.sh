@@ -13,14 +13,21 @@ log() {
     --no-relative --ignore-submodules=none --ignore-missing --format='%x00%H %P%n%ae %at%n%s' "$@" --
 }
 
-show() { g rev-parse -q --verify "$1" || echo; }
-
 # Print the facts about branch $1 and base commit $2, and then the log of all arguments.
 read_branches() {
   branch=$1 base=$2; shift 2
-  synced=$(show "$SYNCED_REF")
   g symbolic-ref -q HEAD || echo
-  for ref in HEAD "refs/heads/$branch" "$SYNCED_REF" "$RETIRED_REF"; do show "$ref"; done
+  ids=$(printf '%s\n' HEAD "refs/heads/$branch" "$SYNCED_REF" "$RETIRED_REF" | g cat-file --batch-check='%(objectname)')
+  synced=
+  # A ref that does not exist gets an empty line.
+  for ref in head local synced retired; do
+    read -r id problem
+    [ -z "$problem" ] || id=
+    [ $ref != synced ] || synced=$id
+    echo "$id"
+  done <<END
+$ids
+END
   [ -n "$synced" ] && { g merge-base --is-ancestor "$synced" HEAD || includes HEAD "$synced"; } && echo yes || echo
   g diff-tree --quiet "$(g merge-base HEAD "$base" "$BASE_REF")" HEAD || includes "$base" HEAD && echo yes || echo
   log HEAD "refs/heads/$branch" "$SYNCED_REF" "$RETIRED_REF" "$@" "^$base" "^$BASE_REF"

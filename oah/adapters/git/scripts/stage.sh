@@ -1,11 +1,28 @@
 # Shell functions that add a working tree's files to the index in GIT_INDEX_FILE. The caller defines `g` to run git.
 
-# Print the untracked files, and set `untracked` if there are any.
-list_untracked() {
-  untracked=
-  g ls-files -z --others --exclude-standard > "$GIT_INDEX_FILE.untracked" || return
+# Stage all files, set `tree` to their tree, and set `staged` to the status of `stage`.
+# Exit with 100 if the untracked files, which would all be copied, need more than $1 bytes.
+stage_tree() {
+  g ls-files -z --others --exclude-standard > "$GIT_INDEX_FILE.untracked" || exit 128
+  if [ -s "$GIT_INDEX_FILE.untracked" ]; then
+    xargs -0 stat -c %s -- < "$GIT_INDEX_FILE.untracked" 2>/dev/null | fits_in "$1" || exit 100
+    stage
+  else
+    stage --update
+  fi
+  staged=$?
+  [ $staged -le 1 ] || exit $staged
   # shellcheck disable=SC2034 # The caller reads it.
-  if [ -s "$GIT_INDEX_FILE.untracked" ]; then untracked=1; cat "$GIT_INDEX_FILE.untracked"; fi
+  tree=$(g write-tree --missing-ok) || exit 128
+}
+
+# Succeed if files of the sizes on standard input fit in $1 bytes. Each takes at least one block.
+fits_in() {
+  left=$1
+  while read -r size; do
+    left=$((left - (size > 4096 ? size : 4096)))
+    [ $left -ge 0 ] || return 1
+  done
 }
 
 # Add every file that is not ignored. Return 1 if some could not be read, and more than 1 on failure.
@@ -29,11 +46,10 @@ stage() {
     if [ -s .git/oah-generated ]; then
       list_generated | g update-index --add -z --stdin || [ $status != 0 ] || status=1
     fi
-    { list_converted; list_unchanged_generated; } | omit_staged | cut -f2- > "$GIT_INDEX_FILE.paths"
-    if [ -s "$GIT_INDEX_FILE.paths" ]; then
-      g --literal-pathspecs reset -q "${lead_files:-HEAD}" --pathspec-from-file="$GIT_INDEX_FILE.paths" || status=128
-    fi
-    rm -f "$GIT_INDEX_FILE.paths"
+    unwanted=$(list_converted; list_unchanged_generated)
+    [ -z "$unwanted" ] || unwanted=$(printf '%s\n' "$unwanted" | omit_staged | cut -f2-)
+    [ -z "$unwanted" ] || printf '%s\n' "$unwanted" |
+      g --literal-pathspecs reset -q "${lead_files:-HEAD}" --pathspec-from-file=- || status=128
   fi
   return $status
 }
@@ -57,8 +73,9 @@ list_unchanged_generated() {
 # Print the index entries of modified files that still have their committed bytes. Git shows a file as modified if it
 # was committed before a rule for line endings or LFS applied to it.
 list_converted() {
-  g -c core.quotePath=false diff-index --cached --diff-filter=M HEAD 2>/dev/null |
-    sed -n 's/^:\(100...\) \1 /\1 /p' > "$GIT_INDEX_FILE.modified"
+  modified=$(g -c core.quotePath=false diff-index --cached --diff-filter=M HEAD 2>/dev/null)
+  [ -n "$modified" ] || return 0
+  printf '%s\n' "$modified" | sed -n 's/^:\(100...\) \1 /\1 /p' > "$GIT_INDEX_FILE.modified"
   if [ -s "$GIT_INDEX_FILE.modified" ]; then
     cut -f2- "$GIT_INDEX_FILE.modified" | g hash-object --no-filters --stdin-paths 2>/dev/null |
       paste -d ' ' - "$GIT_INDEX_FILE.modified" | sed -n 's/^\([0-9a-f]*\) \([0-9]*\) \1 \([0-9a-f]*\) M/\2 \3 0/p'
@@ -94,16 +111,30 @@ stage_bytes() {
 }
 
 # Replace the pointers of the LFS files that differ from tree $1 with their content, so that a patch carries it.
-# A marker shows that the index must be staged again before it is compared with another tree.
 expand_lfs() {
   g diff-index --cached -z --name-only --diff-filter=AM "$1" -- > "$GIT_INDEX_FILE.changed" || return
   [ -s "$GIT_INDEX_FILE.changed" ] || return 0
   g check-attr -z --stdin filter < "$GIT_INDEX_FILE.changed" | sed -zn 'h;n;n;/^lfs$/{g;p}' | tr '\0' '\n' |
     while IFS= read -r path; do
-      : > "$GIT_INDEX_FILE.expanded"
       if [ -f "$path" ] && [ ! -L "$path" ]; then stage_bytes "$path" || exit 128; fi
     done
 }
+
+# Print the changed files, their line counts, an empty line and the patch from tree $1 to tree $2.
+print_change() {
+  g diff-tree -r --raw --numstat --binary --no-ext-diff --no-textconv --find-renames --end-of-options "$1" "$2"
+}
+
+# Do the same for the tree $2 of the current files, whose LFS files appear with their content.
+print_current_change() (
+  [ "$1" != "$2" ] || exit 0
+  target=$2
+  if g diff-tree -r -z --name-only --diff-filter=AM "$1" "$2" | g check-attr -z --stdin filter | grep -qzx lfs; then
+    export GIT_INDEX_FILE="$GIT_INDEX_FILE.lfs"
+    g read-tree "$2" && expand_lfs "$1" && target=$(g write-tree --missing-ok) || exit
+  fi
+  print_change "$1" "$target"
+)
 
 # List the nested repositories that have changes. After `stage`, nothing else can differ from the index.
 list_changed_nested() {

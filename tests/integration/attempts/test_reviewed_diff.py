@@ -1,0 +1,108 @@
+"""A session's diff is the commit that OAH pushes, and both are what plain git would commit."""
+
+import gzip
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from tests.support.mocks.git_server import BRANCH
+from tests.support.samples.git_repos import git
+from tests.support.samples.repository_shapes import AGENT, ENCRYPT, FILES, SHAPES
+
+pytestmark = pytest.mark.expensive
+
+PUBLISH = {"title": "Mine"}
+INDEX_CHANGES = {
+    "force-added-and-committed": "echo DB=prod > .env; git add -f .env; git commit -qm work",
+    "force-added": "echo DB=prod > .env; git add -f .env",
+    "intent-to-add": "echo DB=prod > .env; git add -fN .env",
+    "force-added-and-unstaged": "echo DB=prod > .env; git add -f .env; git commit -qm work; git rm -q --cached .env",
+    "untracked-and-ignored": "echo lib/old >> .gitignore; git rm -q --cached lib/old",
+    "skip-worktree": "echo more >> lib/l; git update-index --skip-worktree lib/l",
+    "assume-unchanged": "git update-index --assume-unchanged lib/l; echo more >> lib/l",
+    "mode-only-in-the-index": "git config core.fileMode false; git update-index --chmod=+x lib/l",
+    "staged-and-edited": "echo 1 >> lib/l; git add lib/l; echo 2 >> lib/l; git mv lib/old lib/moved",
+    "stashed": "echo more >> lib/l; git stash -q",
+    "emptied-index": "git read-tree --empty",
+    "deleted-index": "rm .git/index",
+    "own-ignore-rules": "echo notes > ~/rules; git config --global core.excludesFile ~/rules; echo > notes",
+    "own-line-endings": r"git config --global core.autocrlf input; printf 'x\r\n' > dos",
+}
+# OAH clones a repository itself, so only the agent can make it shallow or partial. Gitea's tests have the other three.
+OTHER_SHAPES = ("lfs", "submodule", "sha256")
+SHAPE_EDITS = {
+    f"shape-{name}": (shape.committed, f"{shape.local}; {shape.agent}")
+    for name, shape in SHAPES.items()
+    if not name.startswith(OTHER_SHAPES) and "crypt" not in name
+}
+CASES = {**{name: (":", edit) for name, edit in INDEX_CHANGES.items()}, **SHAPE_EDITS}
+
+
+def commit_with_git(site):
+    """Return the tree that `git add -A` gives in a copy of the session's directory."""
+    copy = shutil.copytree(site.worker.disk / "work" / site.session, site.root / "copy", symlinks=True)
+    env = {"PATH": os.environ["PATH"], "HOME": site.agent.turns[-1].spec.home, "GIT_CONFIG_NOSYSTEM": "1"}
+    script = "git add -A --sparse; git write-tree"
+    return subprocess.check_output(["sh", "-ec", script], cwd=copy, env=env, text=True).strip()
+
+
+def apply_to_main(site, *patches):
+    """Return the tree that results from patches of the server's main branch."""
+    site.server.git("read-tree", site.server.head("main"))
+    for patch in filter(None, patches):
+        git(site.server.clone, "apply", "--cached", "--whitespace=nowarn", stdin=patch)
+    return site.server.git("write-tree")
+
+
+@pytest.mark.parametrize(
+    "case", [pytest.param(name, marks=[pytest.mark.journey] if name == "force-added" else []) for name in CASES]
+)
+def test_sessions_diff_equals_the_pushed_commit(site, case):
+    committed, edit = CASES[case]
+    site.server.on("main", f"rm app; {FILES}; echo .env > .gitignore; {committed}")
+    site.open_session(repository=site.repository())
+    site.agent.will(f"{AGENT}; {edit}", ":")
+    run = site.run()["id"]
+    expected = commit_with_git(site)
+    assert apply_to_main(site, site.client.session_diff(site.session)) == expected
+    assert apply_to_main(site, site.client.diff(run)) == expected
+    assert site.run(publish=PUBLISH)["code"] is None
+    assert git(site.server.path, "rev-parse", f"{BRANCH}^{{tree}}").strip() == expected
+    assert apply_to_main(site, site.client.session_diff(site.session)) == expected
+
+
+@pytest.fixture
+def encrypted(site):
+    rules = "printf '*.conf filter=crypt\\n*.nb filter=strip\\n' > .gitattributes"
+    site.server.on("main", f"{ENCRYPT}; {rules}; echo A=1 > app.conf")
+    return site
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [
+        "echo B=2 > new.conf",
+        "echo B=2 >> app.conf",
+        "echo B=2 > new.conf; git add -A; git commit -qm work; git rm -q new.conf; echo > other",
+    ],
+)
+def test_push_stops_before_plain_text_for_a_missing_encrypting_filter(encrypted, edit):
+    site = encrypted
+    site.open_session(repository=site.repository(fix_turns=0))
+    site.agent.will(edit, "git reset -q --hard origin/main; git clean -qf; git mv app.conf moved.conf")
+    result = site.run(publish=PUBLISH)
+    assert (result["code"], site.server.head()) == ("publish_contains_secret", None)
+    assert "`crypt`" in result["error"]["message"]
+    assert (site.run(publish=PUBLISH)["code"], site.server.changes()) == (None, {"app.conf", "moved.conf"})
+
+
+def test_filter_of_the_setup_applies_and_another_missing_one_warns(encrypted):
+    site = encrypted
+    site.open_session(repository=site.repository(setup=f"{ENCRYPT}; rm app.conf; git checkout app.conf"))
+    site.agent.will("echo B=2 > new.conf; echo OUT > x.nb")
+    [warning] = site.run(publish=PUBLISH)["warnings"]
+    assert ("`strip`" in warning, "`x.nb`" in warning) == (True, True)
+    stored = subprocess.check_output(["git", "-C", site.server.path, "cat-file", "blob", f"{BRANCH}:new.conf"])
+    assert gzip.decompress(stored) == b"B=2\n"
