@@ -58,6 +58,24 @@ class AttemptTools(SetupTools, Protocol):
         """Return a secret's current value. For a GitHub App's key, return a token instead."""
 
 
+class SavedFiles:
+    """Takes at most one snapshot for each turn and commit.
+
+    Attributes:
+        head: The commit in the latest snapshot, or None if there is no snapshot of the latest turn.
+    """
+
+    def __init__(self, tools: AttemptTools) -> None:
+        self._tools = tools
+        self.head: str | None = None
+
+    def save(self, head: str) -> None:
+        """Take a snapshot, unless there is one with this turn and this commit."""
+        if head != self.head:
+            self._tools.save_files()
+            self.head = head
+
+
 class CheckoutRecord:
     """A session's repository state, such as its base and published commits. `store` and `update` also save it."""
 

@@ -354,20 +354,20 @@ class AttemptRepository:
                 workflow.change.end_turn(workflow.record)
             if not self._is_retry and workflow.finish_answer():
                 return Done.ANSWER
-            if self.publishes or workflow.check is not None:
+            if self.publishes or workflow.checks.report is not None:
                 workflow.finish_turn(self._summarize_turn(work), work.output)
-            was_fixed = workflow.check is not None and workflow.check.fix_turns > 0
+            was_fixed = workflow.checks.report is not None and workflow.checks.report.fix_turns > 0
             must_pass = self.publishes or was_fixed or self._run.attempt > 1
             try:
-                passed = workflow.run_check(repeat_failure=must_pass)
+                passed = workflow.checks.run(repeat_failure=must_pass)
             except AgentError as error:
                 return self._ask_to_fix(error)
             if passed and workflow.change is not None:
                 workflow.change.pass_check()
             if passed or self.only_publishes:
-                prompt = workflow.ask_to_repair_file(agent_can_fix=self._can_fix)
+                prompt = workflow.checks.ask_to_repair_file(agent_can_fix=self._can_fix)
                 return Done.CHECK if prompt is None else Refused(prompt)
-            return Refused(workflow.next_fix_prompt(agent_can_fix=self._can_fix))
+            return Refused(workflow.checks.next_fix_prompt(agent_can_fix=self._can_fix))
 
     def ask_for_texts(self, work: TurnResult) -> Describe | None:
         """Return the turn that describes the change, if one is needed. It leaves half the run's time for the push."""
@@ -389,7 +389,7 @@ class AttemptRepository:
         """Commit, push, and open or update the pull request."""
         with self._keeping_reply():
             try:
-                self.workflow.publish(self._build_request(work))
+                self.workflow.publisher.publish(self._build_request(work))
             except AgentError as error:
                 return self._ask_to_fix(error)
         return Done.PUBLICATION
@@ -404,7 +404,7 @@ class AttemptRepository:
 
     def _ask_to_fix(self, error: AgentError) -> Refused:
         """Give the agent a turn to remove an error's cause, or else raise the error."""
-        if self._can_fix and (prompt := self.workflow.ask_to_fix(error)):
+        if self._can_fix and (prompt := self.workflow.checks.ask_to_fix(error)):
             return Refused(prompt)
         raise error
 
