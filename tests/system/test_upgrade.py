@@ -250,6 +250,32 @@ def test_private_server_data_continues_after_an_upgrade_and_a_rollback(release):
         assert laptop.processes() == []
 
 
+@pytest.mark.parametrize("release", ["0.9.0"], indirect=True)
+def test_worktree_that_a_release_applied_twice_is_applied_again_after_an_upgrade_and_a_rollback(release):
+    def apply(command):
+        laptop.exec("-c", command)
+        laptop.oah("session", "apply", session)
+        return {each.name: each.read_text().split() for each in laptop.repository.iterdir() if each.is_file()}
+
+    with open_laptop() as laptop:
+        laptop.write("repo/app", "a\nb\nc\nd\ne\n")
+        git(laptop.repository, "add", "app")
+        git(laptop.repository, "commit", "-qm", "start")
+        laptop.env["PYTHONPATH"] = str(release)
+        laptop.exec("--agent", "shell", "--worktree", ".", "true")
+        session = git(laptop.repository, "branch", "--list", "oah/*", "--format=%(refname:lstrip=3)").strip()
+        apply("sed -i s/a/first/ app; echo 1 > draft")
+        assert apply("sed -i s/first/second/ app; echo 2 > kept").keys() == {"app", "draft", "kept"}
+
+        del laptop.env["PYTHONPATH"]
+        laptop.write("repo/app", "second\nb\nc\nd\nmine\n")
+        files = apply("sed -i s/second/third/ app; rm draft")
+        assert files == {"app": ["third", "b", "c", "d", "mine"], "kept": ["2"]}
+
+        laptop.env["PYTHONPATH"] = str(release)
+        assert apply("echo 3 > late") == {**files, "late": ["3"]}
+
+
 @pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
 def test_direct_session_continues_after_an_upgrade_and_a_rollback(release):
     with open_laptop() as laptop, mock_model() as model:
