@@ -82,8 +82,10 @@ store_pack() {
 
 # Use the sparse patterns on standard input, which are cones if $1 is "true".
 set_sparse() {
+  # `git sparse-checkout` writes its settings to a second file, which takes precedence.
+  if [ "$(g config --bool extensions.worktreeConfig)" = true ]; then scope=--worktree; else scope=--local; fi
   mkdir -p .git/info && cat > .git/info/sparse-checkout &&
-    g config core.sparseCheckout true && g config core.sparseCheckoutCone "$1"
+    g config "$scope" core.sparseCheckout true && g config "$scope" core.sparseCheckoutCone "$1"
 }
 
 # Print the files that a sparse checkout leaves out.

@@ -1,0 +1,77 @@
+"""In every kind of repository, an apply is exact, or is refused with its reason before anything changes."""
+
+from dataclasses import replace
+
+import pytest
+
+from oah.adapters.git.trees import list_names, show_path
+from oah.cli.repositories.local_checkout import open_checkout
+from oah.errors import Conflict
+from tests.support.harnesses.file_exchange import Pair, list_changed, read_files
+from tests.support.harnesses.worktree_session import WorktreeSession
+from tests.support.samples.repository_shapes import AGENT, MERGED, SHAPES, USER
+
+pytestmark = pytest.mark.expensive
+
+GIT_STATE = "git for-each-ref; git ls-files -sv | od -c"
+
+
+def check_refusal(shape, user, apply):
+    before = read_files(user.cwd)
+    with pytest.raises(Conflict, match=f"(?s)no file was changed.*{shape.refusal}"):
+        apply()
+    assert read_files(user.cwd) == before
+
+
+def check_files(shape, user, before):
+    expected = {"app/a": MERGED, "app/new": b"new\n", **shape.files}
+    assert {name: path.read_bytes() if (path := user.cwd / name).exists() else None for name in expected} == expected
+    assert read_files(user.cwd)["app/a"][0] == before["app/a"][0]
+
+
+@pytest.mark.parametrize("name", SHAPES)
+def test_user_applies_a_worktree(tmp_path, name):
+    shape = SHAPES[name]
+    session = WorktreeSession(tmp_path, shape.create(tmp_path))
+    user = session.user
+    session.work(f"{AGENT}; {shape.agent}")
+    user.shell(f"{shape.user}; {USER}")
+    if shape.refusal:
+        check_refusal(shape, user, session.apply)
+        return
+    before, state = read_files(user.cwd), user.shell(GIT_STATE)
+    outcome = session.apply()
+    check_files(shape, user, before)
+    after = read_files(user.cwd)
+    assert list_names(outcome.files) == list_changed(before, after)
+    assert [*map(tuple, (outcome.conflicts, outcome.withheld, outcome.filtered))] == [
+        shape.conflicts,
+        shape.withheld,
+        shape.filtered,
+    ]
+    assert user.shell(GIT_STATE) == state or shape.withheld  # Git notices files outside its sparse patterns.
+    assert (session.apply().files, read_files(user.cwd)) == ([], after)
+    assert {*shape.withheld} <= {*session.list_unapplied()} <= {*shape.withheld, *shape.conflicts}
+    with open_checkout(user.cwd) as checkout:
+        checkout.undo(None)
+    assert read_files(user.cwd) == before
+
+
+@pytest.mark.parametrize("name", SHAPES)
+def test_child_edits_is_applied_and_takes_a_second_task(tmp_path, name):
+    shape = replace(SHAPES[name], **SHAPES[name].for_child)
+    pair = Pair(tmp_path, shape.create(tmp_path))
+    lead = pair.lead
+    pair.task(f"{AGENT}; {shape.agent}")
+    lead.shell(f"{shape.user}; {USER}")
+    if shape.refusal:
+        check_refusal(shape, lead, pair.apply)
+        return
+    before = read_files(lead.cwd)
+    merge = pair.apply()
+    check_files(shape, lead, before)
+    assert (tuple(merge["conflicts"]), tuple(merge["withheld"])) == (shape.conflicts, shape.withheld)
+    changed = set(map(show_path, list_changed(before, read_files(lead.cwd))))
+    assert set(merge["merged"]) == changed.difference(shape.conflicts)
+    pair.task("echo second >> app/new")
+    assert (pair.apply()["merged"], lead.read("app/new")) == (["app/new"], "new\nsecond\n")
