@@ -45,7 +45,7 @@ PROMPT = """
     set_secret list_secrets delete_secret reencrypt_secrets
     set_repository list_repositories get_environment_file delete_repository
     unwatch_repository list_watches receive_webhook list_changes show_change requeue_change stop_change
-    list_jobs get_job list_job_items cancel_job list_audit_records
+    list_jobs get_job list_job_items cancel_job list_audit_records create_erasure get_erasure
     create_schedule preview_schedule list_schedules get_schedule update_schedule delete_schedule trigger_schedule
     list_firings get_bus_status trace_bus_request redrive_bus_messages
     create_webhook list_webhooks get_webhook update_webhook delete_webhook test_webhook

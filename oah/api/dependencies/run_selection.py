@@ -11,11 +11,12 @@ from starlette.responses import Response
 
 from oah.api.auth import Principal, require_scope
 from oah.api.middleware.warnings import warn_if_unknown
+from oah.api.schemas.requests import SessionKey
 from oah.api.state import ApiState
 from oah.core.model.access.workspace import Scope
 from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
 from oah.core.specs.base import Body
-from oah.errors import InvalidRequest, Unavailable
+from oah.errors import Forbidden, InvalidRequest, Unavailable
 from oah.ports.store.sessions.short_ids import IdKind
 from oah.ports.store.types import RunSelection
 from oah.services.access import workspaces
@@ -37,6 +38,7 @@ class RequeueFilterBody(Body):
     workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
     agent: str | None = Field(default=None, description="Name of the agent profile.")
     session: str | None = Field(default=None, description="Only include this session.")
+    key: SessionKey | None = Field(default=None, description="Only the sessions that have had this key.")
     parent: str | None = Field(default=None, description="Only include children of this run.")
     run_class: RunClass | None = Field(default=None, description="Only include this scheduling class.")
     pool: str | None = Field(default=None, description="Only include this pool.")
@@ -74,7 +76,10 @@ def select_runs(state: ApiState, caller: Principal, given: Mapping[str, Any]) ->
     """Resolve the workspace and the abbreviated IDs of a request's filters, and parse the others."""
     values = dict(given)
     workspace_id = caller.workspace_id
-    if (workspace := values.pop("workspace", None)) is not None:
+    has_key = values.get("key") is not None  # It names a conversation in one workspace.
+    if has_key and caller.fence is not None:
+        raise Forbidden("a run key cannot use a session key")
+    if (workspace := values.pop("workspace", None)) is not None or has_key:
         workspace_id = workspaces.resolve(state.context.store.access, workspace, caller.workspace_id)
     for name, kind in (("session", IdKind.SESSION), ("parent", IdKind.RUN)):
         if values.get(name) is not None:

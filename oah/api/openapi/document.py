@@ -40,6 +40,7 @@ SHARED_PARAMETERS = {
     "address": "Address of the mailbox.",
     "delivery_id": "ID of the delivery.",
     "dead_letter": "ID of the dead letter.",
+    "erasure_id": "ID of the erasure.",
     "job_id": "ID of the job, or a unique prefix or suffix.",
     "key": "ID of the API key, or a unique prefix or suffix.",
     "lease_id": "ID of the lease, as returned by a receive.",

@@ -365,8 +365,8 @@ class RunSelection:
     run_class: RunClass | None = None
     created_after: datetime | None = None
     matching: ListFilter | None = None
-    session_ids: tuple[SessionId, ...] | None = None
-    """The sessions of one conversation."""
+    key: str | None = None
+    """A session key, which needs a `workspace_id`. It selects all sessions that have had it."""
 
     def page(self, *, cursor: str | None, limit: int) -> RunFilter:
         """Return the request for one page of the selection."""

@@ -94,7 +94,7 @@ class RewindSession:
 
 
 def read_history(store: Store, workspace_id: WorkspaceId, key: str) -> History:
-    """Return the sessions that have had a key, and the turns that its rewinds have kept."""
+    """Return the turns that a key's rewinds have kept."""
 
     def find_run(run_id: RunId) -> Run | None:
         with suppress(NotFound):

@@ -93,6 +93,7 @@ BODIES = {
     ("POST", "/v1/pools/{pool}/drain"): {"stay": True},
     ("POST", "/v1/mcp"): {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": "list"}},
     ("POST", "/v1/bus/redrive"): {},
+    ("POST", "/v1/erasures"): {"labels": {"a": "b"}, "workspace": "default"},
     ("POST", "/v1/rollouts"): {"pool": "default"},
 }
 KEYS = {"read": "reader", "run": "runner", "operate": "operator", "manage": "manager", "admin": "admin"}
@@ -100,7 +101,7 @@ KEYS = {"read": "reader", "run": "runner", "operate": "operator", "manage": "man
 
 OWNED = re.compile(
     r"\{(session_id|run_id|workspace|dead_letter|webhook_id|schedule_id|job_id|address|lease_id|message_id"
-    r"|request_id|key)\}"
+    r"|request_id|erasure_id|key)\}"
 )
 
 
@@ -182,6 +183,7 @@ def ids(shared_api):
         "breaker_id": record_failure(shared_api),
         "rollout_id": begin_rollout(shared_api),
         "job_id": create_job(shared_api),
+        "erasure_id": shared_api.client().erase(shared_api.client().create_session("shell"))["id"],
         "name": shared_api.client().set_secret("ours", "secret words")["name"],
         "webhook_id": webhook,
         "delivery_id": delivery,
@@ -266,7 +268,7 @@ GUARDED = (
     (r"\w+ /v1/(pauses|caps|breakers)", "operate"),
     (r"POST /v1/(workers|pools|rollouts)|\w+ /v1/queue/(faults|repair)", "admin"),
     (r"GET /v1/(workers|cordons|pools|rollouts|queue|controller|jobs|audit)", "operate"),
-    (r"POST /v1/(jobs/|runs/requeue)", "operate"),
+    (r"POST /v1/(jobs/|runs/requeue|erasures)", "operate"),
     (r"PATCH /v1/runs/|POST /v1/runs/\{run_id\}/(requeue|dismiss)", "operate"),
     (r"(POST|DELETE) /v1/(dead-letters|bus)|\w+ /v1/webhooks", "operate"),
     (r"GET |POST /v1/schedules:preview|\w+ /v1/logins|POST /v1/mcp", "read"),
@@ -373,6 +375,7 @@ def test_foreign_workspace_ids_return_404(shared_api, call, ids, routes):
             "run_id": "run_nothing",
             "dead_letter": "dl_nothing",
             "job_id": "job_nothing",
+            "erasure_id": "era_nothing",
             "address": "m-nothing",
             "lease_id": "lease_nothing",
             "message_id": "msg_nothing",

@@ -293,3 +293,11 @@ def test_commands_take_a_key_unless_it_is_also_an_id(shared_api, client, ticket)
     other = client.create_session("shell", key=fork[-12:])["id"]
     invoke("session", "close", fork[-12:])
     assert [client.session(each)["state"] for each in (fork, other)] == ["closed", "open"]
+
+
+def test_cancel_by_key_selects_only_that_conversation(shared_api, client, ticket):
+    own, other = client.submit(ticket, "x"), client.submit(client.create_session("shell"), "x")
+    for key in (f"{ticket.key}-unknown", ticket.key):
+        with shared_api.http() as http:
+            http.post("/v1/runs/cancel", json={"filter": {"key": key}}).raise_for_status()
+    assert [client.run(each)["status"] for each in (own, other)] == ["cancelled", "queued"]

@@ -69,7 +69,7 @@ def erase_conversation(store: Store) -> None:
     """List and erase a key's conversation. Its session is one of the closed ones."""
     workspace, erasures = WorkspaceId("default"), store.erasures
     session_ids = tuple(each.id for each in store.sessions.list_conversation(workspace, "key5000"))
-    assert len(store.runs.list_runs(RunFilter(workspace_id=workspace, session_ids=session_ids)).items) == 1
+    assert len(store.runs.list_runs(RunFilter(workspace_id=workspace, key="key5000")).items) == 1
     assert erasures.plan_erasure(workspace, session_ids).run_count == 1
     erasures.delete_runs(session_ids[0], erasures.take_runs("none", session_ids[0], limit=10))
     erasures.delete_session(session_ids[0])

@@ -22,6 +22,7 @@ from sqlalchemy import (
 from sqlalchemy.dialects.postgresql import JSONB
 
 from oah.adapters.sql.lookup_indexes import CWD_SUFFIX_LENGTH, HAS_LABELS, read_first_matches
+from oah.adapters.sql.runs.conversations import list_conversation
 from oah.adapters.sql.schema.expressions import LAST_WORKER
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import WorkspaceId
@@ -45,8 +46,9 @@ def select_conditions(connection: Connection, where: RunSelection) -> list[Colum
         (runs.c["class"], where.run_class),
     )
     conditions = [column == value for column, value in equal if value is not None]
-    if where.session_ids is not None:
-        conditions.append(runs.c.session_id.in_(where.session_ids))
+    if where.key is not None:
+        session_ids = [] if where.workspace_id is None else list_conversation(connection, where.workspace_id, where.key)
+        conditions.append(runs.c.session_id.in_(session_ids))
     if where.created_after is not None:
         conditions.append(runs.c.created_at > where.created_after)
     if where.matching is None:

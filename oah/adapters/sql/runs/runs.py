@@ -58,7 +58,7 @@ class RunRepository(Repository):
     def list_runs(self, where: RunFilter) -> Page[Run]:
         with self._database.read() as connection:
             conditions = select_conditions(connection, where)
-            if where.session_id is None and where.parent_run_id is None and where.session_ids is None:
+            if where.session_id is None and where.parent_run_id is None and where.key is None:
                 queued = 0
                 if RunStatus.QUEUED in where.status:
                     queued = connection.execute(select_queued_count(where.workspace_id)).scalar_one()

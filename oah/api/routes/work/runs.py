@@ -48,9 +48,8 @@ from oah.core.model.runs.run import RecoveryState, Run, RunClass, RunStatus
 from oah.core.policy.access import admission
 from oah.core.policy.access.allowance import HeldRequest
 from oah.core.policy.runs.children import resolve_parent
-from oah.errors import Forbidden, InvalidRequest, NotFound
+from oah.errors import InvalidRequest, NotFound
 from oah.ports.store.protocol import CancelReply
-from oah.services.access import workspaces
 from oah.services.monitoring import wait_reasons as explain
 from oah.services.runs import cancel
 from oah.services.runs.rewind import read_history
@@ -93,7 +92,7 @@ def list_runs(
     if caller.fence is not None:
         parent = resolve_parent(parent, caller.fence.run_id)
     given = {"workspace": workspace, "session": session, "parent": parent, "status": status, "error_code": error_code}
-    given |= {"recovery_state": recovery_state, "run_class": run_class}
+    given |= {"recovery_state": recovery_state, "run_class": run_class, "key": key}
     selection = replace(
         select_runs(state, caller, given),
         created_after=created_after,
@@ -102,11 +101,8 @@ def list_runs(
     if caller.fence is not None:
         selection = replace(selection, workspace_id=None)
     history = None
-    if key is not None:
-        if caller.fence is not None:
-            raise Forbidden("a run key cannot use a session key")
-        history = read_history(store, workspaces.resolve(store.access, workspace, caller.workspace_id), key)
-        selection = replace(selection, session_ids=history.session_ids)
+    if key is not None and selection.workspace_id is not None:
+        history = read_history(store, selection.workspace_id, key)
     found = store.runs.list_runs(selection.page(cursor=cursor, limit=limit))
     reasons = explain.get_wait_reasons(store.wait_reasons, store.steps, state.read_dispatch_state, found.items)
     agents = store.sessions.get_session_agents({run.session_id for run in found.items})

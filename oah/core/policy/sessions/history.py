@@ -19,12 +19,10 @@ class History:
     """The turns that a conversation's agent remembers.
 
     Attributes:
-        session_ids: All sessions that have had the key.
         whole: The sessions that no rewind has replaced.
         kept_until: For each replaced session from which one of those descends, the end of its last kept run.
     """
 
-    session_ids: tuple[SessionId, ...]
     whole: frozenset[SessionId]
     kept_until: Mapping[SessionId, datetime]
 
@@ -59,7 +57,7 @@ def trace_history(sessions: Sequence[Session], find_run: Callable[[RunId], Run |
         if run.session_id in by_id and run.session_id not in kept_until:
             pending.append(by_id[run.session_id])
         kept_until[run.session_id] = max(run.ended_at, kept_until.get(run.session_id, run.ended_at))
-    return History(tuple(by_id), frozenset(by_id.keys() - replaced), kept_until)
+    return History(frozenset(by_id.keys() - replaced), kept_until)
 
 
 def _is_fork(session: Session) -> bool:
