@@ -39,7 +39,7 @@ BOUNDS = {
         core/dialogue/user_extensions core/dialogue/user_settings core/dialogue/transcripts/resume_rules
     """,
     "The pattern is one of OAH's own, or consists of escaped text.": """
-        core/parsing/toml_file core/parsing/ci_log core/parsing/secret_mask core/policy/watches/prompts worker/identity
+        core/parsing/toml_file core/parsing/ci_log core/parsing/secret_mask core/policy/watches/prompts
         adapters/agents/drivers/marker adapters/forge/projects/gitea adapters/git/transport adapters/git/tree_reader
         adapters/homes/snapshots/overlay adapters/rocketmq/url
     """,
