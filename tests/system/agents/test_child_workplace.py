@@ -217,7 +217,7 @@ def test_variant_clean_lead_in_a_worktree_or_a_subdirectory_has_a_clean_child(la
     commit(laptop, {"web/app": "code\n", ".gitignore": "deps\n"})
     model.scripts = {
         "Lead them.": ["echo installed-$((1 + 1)) > deps", give("a", "Look around."), WAIT],
-        "Look around.": [f"git log --format=%s; cat ./{cwd}/deps", "echo shell:${EXPORTED:-clean}"],
+        "Look around.": ["git log --format=%s; cat deps", "echo shell:${EXPORTED:-clean}"],
     }
     agents = ("--agent", CLAUDE, "--delegate-to", CODEX, "--environment", "clean")
     laptop.env["EXPORTED"] = "exported-value"
