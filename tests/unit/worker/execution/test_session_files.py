@@ -57,7 +57,7 @@ def test_upload_is_written_at_once_only_while_the_turn_runs(moving, running):
     home = moving.checkpoint("a")
     worker = SimpleNamespace(id="w", address="there", storage_id=home.place, last_seen_at=1)
     files = SessionFiles(
-        uploads=Scripted(pending_sizes=[{}], add=[None]),
+        uploads=Scripted(pending_sizes=[{}], add=[None], record_written=[None]),
         owners=Scripted(get_owners=[[SimpleNamespace(worker_id="w")] if running else []]),
         runs=None,
         registry=Scripted(list_recent_workers=[[worker]], find_workers=[[worker]]),
