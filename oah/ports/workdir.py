@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import IO, Protocol
@@ -70,10 +70,19 @@ class Baseline(Protocol):
 class ChangeTracker(Protocol):
     """Records what runs change in git working trees."""
 
-    def begin(self, session: Session, run: Run, place: PreparedHome, *, continues: bool) -> Baseline | None:
+    def begin(
+        self,
+        session: Session,
+        run: Run,
+        place: PreparedHome,
+        *,
+        continues: bool,
+        is_cancelled: Callable[[], bool] | None = None,
+    ) -> Baseline | None:
         """Record a baseline, or return None outside a git repository. Never raises.
 
-        With `continues`, the baseline of the run's earlier attempt is reused if this host has it.
+        With `continues`, the baseline of the run's earlier attempt is reused if this host has it. Once `is_cancelled`
+        returns true, a command that is stuck fails soon.
         """
         ...
 

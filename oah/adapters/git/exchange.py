@@ -55,9 +55,15 @@ class GitExchange:
     """
 
     def __init__(
-        self, config: GitChanges, copy: Callable[..., list[str]], session: Session, run: Run, place: PreparedHome
+        self,
+        config: GitChanges,
+        copy: Callable[..., list[str]],
+        session: Session,
+        run: Run,
+        place: PreparedHome,
+        is_cancelled: Callable[[], bool] | None = None,
     ) -> None:
-        self._config = config
+        self._config = config.until_cancelled(is_cancelled)
         self._copy = copy
         self._session = session
         self._run = run

@@ -88,7 +88,7 @@ class AttemptDelegation:
         self._warn = warn
         self._session = files.session
         self._run = control.assignment.started.run
-        self._exchange = services.exchanges(files.session, self._run, files.home)
+        self._exchange = services.exchanges(files.session, self._run, files.home, control.is_cancelled)
         self._has_ended = False
         self._holds = None
         if read_delegated(files.session) is None:

@@ -1,11 +1,13 @@
 """Leads and children on real workers."""
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
+from oah.adapters.agents.host.sandbox import launcher_pool
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.cli.main import oah
 from oah.client import Client as OahClient
@@ -230,6 +232,21 @@ def test_child_starts_in_its_leads_directory_and_its_stash_undoes_nothing(site, 
     assert lead("apply", name="parser").endswith("that removal is withheld: ui/notes")
     assert (lead.read("notes"), lead.read("index")) == ("mine\n", "1\n2\n")
     lead.end()
+
+
+def test_cancel_ends_an_apply_whose_filter_is_stuck(site, tmp_path, monkeypatch):
+    monkeypatch.setattr(launcher_pool, "CANCEL_SECONDS", 0)
+    top = create_repository(tmp_path / "shop", {"app": b"1\n", ".gitattributes": b"app filter=slow\n"})
+    lead = start_lead(site, permissions="edit", cwd=str(top))
+    finish_task(lead, "echo 2 >> app")
+    lead.shell("git config filter.slow.clean 'touch .git/stuck; sleep 600'; touch app")
+    with ThreadPoolExecutor() as threads:
+        threads.submit(lead, "apply", name="parser")
+        eventually((top / ".git/stuck").exists)
+        site.client.cancel(lead.run)
+        result = site.result(lead.run)
+    assert (result["status"], (top / "app").read_text()) == ("cancelled", "1\n")
+    assert "the run was cancelled" in result["diff"]["error"]
 
 
 def test_lead_stops_a_child_and_reads_its_result_again(site):

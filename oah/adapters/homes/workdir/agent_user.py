@@ -35,6 +35,8 @@ class AgentUser:
 
     Git runs the filters that an agent configures, which must not escape its host list.
     """
+    is_cancelled: Callable[[], bool] | None = None
+    """Returns whether the commands' run was cancelled, which shortens their time limit."""
 
     def run(
         self,
@@ -61,7 +63,9 @@ class AgentUser:
             gid=self.gid,
             offline=self.offline,
         )
-        return get_shared_pool().run(command, timeout=timeout, stdin=stdin, stdout=stdout)
+        return get_shared_pool().run(
+            command, timeout=timeout, stdin=stdin, stdout=stdout, is_cancelled=self.is_cancelled
+        )
 
     def transfer(self, operation: Callable[..., T], *arguments: object, own: Sequence[Path]) -> T:
         """Run an operation of `transfers` in a sandbox that includes the resolved paths `own`. Raises OSError."""

@@ -11,13 +11,15 @@ import errno
 import functools
 import marshal
 import os
+import select
 import signal
 import socket
 import subprocess
 import sys
 import threading
+import time
 import weakref
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
@@ -34,6 +36,9 @@ _PROGRAM = (
 )
 MAX_IDLE = 8
 """Launchers that are kept without a command. Each takes about 4 MB."""
+CANCEL_SECONDS = 10
+"""The time limit of a command for a cancelled run. It lets that run's diff be captured, unless git is stuck."""
+_CANCEL_POLL_SECONDS = 0.25
 _EXIT_SECONDS = 5
 _MFD_CLOEXEC = 1
 
@@ -85,11 +90,18 @@ class LauncherPool:
         weakref.finalize(self, _close_all, self._idle)
 
     def run(
-        self, command: Command, *, timeout: timedelta, stdin: bytes | IO[bytes] = b"", stdout: IO[bytes] | None = None
+        self,
+        command: Command,
+        *,
+        timeout: timedelta,
+        stdin: bytes | IO[bytes] = b"",
+        stdout: IO[bytes] | None = None,
+        is_cancelled: Callable[[], bool] | None = None,
     ) -> subprocess.CompletedProcess[bytes]:
         """Run a command to its end, and kill the processes that it leaves.
 
-        Raises StartFailed, TimeoutError after killing the command, or another OSError if its launcher fails.
+        Raises StartFailed, or another OSError if its launcher fails. Raises TimeoutError after killing the command, or
+        InterruptedError if it has run for `CANCEL_SECONDS` and `is_cancelled` returns true.
         """
         seconds = timeout.total_seconds()
         with contextlib.ExitStack() as files:
@@ -98,7 +110,8 @@ class LauncherPool:
             output = files.enter_context(_open_buffer())
             errors = files.enter_context(_open_buffer())
             try:
-                status = self._execute([each.fileno() for each in (request, source, stdout or output, errors)], seconds)
+                streams = (request, source, stdout or output, errors)
+                status = self._execute([each.fileno() for each in streams], seconds, is_cancelled)
             except TimeoutError:
                 raise TimeoutError(f"{' '.join(command.argv[:1])} took more than {seconds:g} s") from None
             output.seek(0)
@@ -110,11 +123,11 @@ class LauncherPool:
         with self._lock:
             _close_all(self._idle)
 
-    def _execute(self, descriptors: list[int], seconds: float) -> int:
+    def _execute(self, descriptors: list[int], seconds: float, is_cancelled: Callable[[], bool] | None) -> int:
         launcher = self._send(descriptors)
         with contextlib.ExitStack() as undo:
             undo.callback(launcher.close)
-            status, failure = launcher.await_result(seconds)
+            status, failure = launcher.await_result(seconds, is_cancelled)
             with self._lock:
                 if len(self._idle) < MAX_IDLE:
                     self._idle.append(launcher)
@@ -175,12 +188,28 @@ class _Launcher:
     def send(self, descriptors: list[int]) -> None:
         socket.send_fds(self._socket, [b"r"], descriptors, socket.MSG_NOSIGNAL)
 
-    def await_result(self, seconds: float) -> tuple[int, tuple[Any, ...] | None]:
+    def await_result(
+        self, seconds: float, is_cancelled: Callable[[], bool] | None
+    ) -> tuple[int, tuple[Any, ...] | None]:
         self._socket.settimeout(seconds)
         self._command = self._receive()
+        if is_cancelled is not None:
+            self._await_reply(seconds, is_cancelled)
         status, failure = self._receive()
         self._command = None
         return status, failure
+
+    def _await_reply(self, seconds: float, is_cancelled: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + seconds
+        poller = select.poll()
+        poller.register(self._socket, select.POLLIN)
+        wait: float = min(seconds, CANCEL_SECONDS)
+        while not poller.poll(1000 * wait):
+            if time.monotonic() >= deadline:
+                raise TimeoutError
+            if is_cancelled():
+                raise InterruptedError(f"the run was cancelled, and a command took more than {CANCEL_SECONDS} s")
+            wait = _CANCEL_POLL_SECONDS
 
     def close(self) -> None:
         """End the launcher, which kills its command first. If it cannot, kill the command's process group."""
