@@ -41,7 +41,7 @@ BOUNDS = {
     "The pattern is one of OAH's own, or consists of escaped text.": """
         core/parsing/toml_file core/parsing/ci_log core/parsing/secret_mask core/policy/watches/prompts
         adapters/agents/drivers/marker adapters/forge/projects/gitea adapters/git/transport adapters/git/tree_reader
-        adapters/homes/snapshots/overlay adapters/rocketmq/url
+        adapters/homes/snapshots/overlay adapters/rocketmq/url core/dialogue/transcripts/relocation
     """,
 }
 _PATTERN_CALL = re.compile(r"re\.(compile|search|match|fullmatch|sub|subn|findall|finditer|split)")
