@@ -335,7 +335,7 @@ class AttemptDelegation:
         try:
             warnings = texts.describe_git_activity(self._exchange.restore_lead_work(delegated["name"]))
         except (OahError, OSError, ValueError) as error:
-            warnings = [f"cannot check whether the child's git commands have removed the lead's work: {error}"]
+            warnings = [f"{texts.UNCHECKED}: {error}"]
         self._report_gaps("to_lead", warnings)
 
     def _was_warned_of(self, child: Child) -> bool:

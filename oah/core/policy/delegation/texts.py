@@ -20,6 +20,7 @@ _MAX_PATCH_BYTES = 10_000
 _MAX_PATHS = 50
 _RESTORED = "a git command of the child took the lead's work out of these files, and that removal is withheld"
 _REMOVED = "the child's change removes the lead's uncommitted work from these files"
+UNCHECKED = "cannot check whether the child's git commands have removed the lead's work"
 _STATES = {ChildState.ASKING: "waiting for a person's answer", ChildState.WAITING: "waiting for a message"}
 
 
@@ -265,7 +266,7 @@ def describe_git_activity(activity: GitActivity) -> list[str]:
 
 def select_losses(warnings: Sequence[str]) -> list[str]:
     """Return those warnings of a child's run that concern the lead's own work, and that `apply` repeats."""
-    return [each for each in warnings if each.startswith((_RESTORED, _REMOVED))]
+    return [each for each in warnings if each.startswith((_RESTORED, _REMOVED, UNCHECKED))]
 
 
 def describe_left_behind(paths: Sequence[str], cwd: str) -> str:
