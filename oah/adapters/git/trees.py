@@ -154,18 +154,23 @@ class Trees:
             return Merged(ours)
         if [ours] == [*bases]:
             return Merged(theirs)
-        merged = self._merge(ours, theirs, *labels, manner, *bases)
+        merged = self._merge(ours, theirs, labels, manner, bases)
         if not merged.conflicts:
             return merged
         # A file that was committed before its rule for line endings would otherwise conflict in every line.
-        again = self._merge(ours, theirs, *labels, f"{manner} renormalize", *bases)
+        again = self._merge(ours, theirs, labels, f"{manner} renormalize", bases)
         differences = self.compare(merged.tree, again.tree)
         cured = {path: differences[path][1] for path in merged.conflicts - again.conflicts if path in differences}
         return Merged(self.edit(merged.tree, cured), merged.conflicts.difference(cured))
 
-    def _merge(self, *arguments: str) -> Merged:
-        tree, _, listing = os.fsdecode(self.shell.call("merge_trees", *arguments)).partition("\n")
-        return Merged(tree, frozenset(each.partition("\t")[2] for each in listing.split("\0")[:-1]))
+    def _merge(self, ours: str, theirs: str, labels: tuple[str, str], manner: str, bases: Sequence[str]) -> Merged:
+        output = self.shell.call("merge_trees", ours, theirs, *labels, manner, *bases)
+        tree, _, listing = os.fsdecode(output).partition("\n")
+        paths = (each.partition("\t")[2] for each in listing.split("\0")[:-1])
+        # A file that a directory displaces gets its side's label. Only newer versions of git list it under that name.
+        return Merged(
+            tree, frozenset(each.removesuffix(f"~{labels[0]}").removesuffix(f"~{labels[1]}") for each in paths)
+        )
 
     def _read(self, *words: str, stdin: bytes = b"", tolerate: tuple[int, ...] = ()) -> str:
         return self.shell.call(*words, stdin=stdin, tolerate=tolerate).decode(errors="replace").strip()

@@ -97,6 +97,9 @@ merge_trees() (
   case $5 in *plain*) attributes="$attributes !merge" ;; esac
   shift 5
   enter_scratch "$attributes" && g_whole read-tree "$ours" || exit
+  # Newer versions of git read the attributes only from files. A partial clone can lack some that do not matter.
+  g_whole ls-files -z -- ':(glob)**/.gitattributes' |
+    g_whole -c protocol.allow=never checkout-index -u -z --stdin 2>/dev/null
   g_whole -c merge.directoryRenames=false merge-recursive "$option" "$@" -- "$ours" "$theirs" >&2
   status=$?
   g_whole ls-files -uz > ../conflicts || exit
