@@ -75,11 +75,31 @@ HOME_EXCEPTIONS = {
 }
 
 
-def test_homes_have_no_other_file_access():
-    root = PACKAGE / "adapters/homes"
+GIT_EXCEPTIONS = {
+    "These use the worker's own caches, scripts and temporary files, which no agent can write.": """
+        cache.py child_checkout.py command.py secret_scan.py signing.py touched_files.py transport.py tree_reader.py
+    """,
+    "These build a directory before it is given to a session, or move it into place while no process of it runs.": """
+        checkouts.py remote.py spare_checkouts.py
+    """,
+    "These keep records beside a session's directory, and only test whether paths inside it exist.": """
+        diffs.py mirrors.py staging.py
+    """,
+    "This tests whether paths exist, and sets the timestamp of a new checkout's index.": "clone.py",
+    "This also reads a snapshot's git state, which is unpacked while no process of its session runs.": "worktree.py",
+    "This reads the configuration of the worker's user, outside any repository.": "user_config.py",
+    "This repairs links for a user's own command, while no process of the session runs.": "worktree_links.py",
+}
+
+
+@pytest.mark.parametrize(
+    ("package", "exceptions"), [("homes", HOME_EXCEPTIONS), ("git", GIT_EXCEPTIONS)], ids=["homes", "git"]
+)
+def test_adapter_has_no_other_file_access(package, exceptions):
+    root = PACKAGE / "adapters" / package
     direct = [
         str(path.relative_to(root))
         for path in files(".py", under=root)
         if set(list_file_access(tree(path))) - {"Tree", "Place", *PATH_IMPORTS}
     ]
-    assert sorted(direct) == sorted(" ".join(HOME_EXCEPTIONS.values()).split())
+    assert sorted(direct) == sorted(" ".join(exceptions.values()).split())

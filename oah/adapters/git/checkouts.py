@@ -58,7 +58,7 @@ class GitCheckouts:
         require_allowed(repository.url, self.allowed)
         top, home = resolve_path(place.cwd), resolve_path(place.home)
         write_url_rules(home, format_url_rules(reads, _find_tmp(place), own_url=repository.url), self.user)
-        configure_home(home, read_user_config(self.search_path, Path("/")), self.user)
+        configure_home(home, read_user_config(self.search_path), self.user)
         remote = self._connect(session, repository, credential, progress, top=top, home=home, env=env, history=history)
         return remote.clone, remote
 

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import TypeVar
 
 from oah.adapters.git.diffs import GitBaseline, GitChanges
-from oah.adapters.git.user_config import read_user_config
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
 from oah.errors import OahError
@@ -29,7 +28,7 @@ class Staging(GitBaseline):
     _SUBDIRECTORY = "exchange"
 
     def __init__(self, config: GitChanges, session: Session, run: Run, place: PreparedHome, top: Path) -> None:
-        super().__init__(config, session, run, place, top, read_user_config(config.search_path, top))
+        super().__init__(config, session, run, place, top)
         self._journal = self._config.user.open_journal(timeout=config.timeout, own=self._own)
 
     @classmethod

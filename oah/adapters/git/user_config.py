@@ -7,6 +7,7 @@ import json
 import os
 import shutil
 import subprocess
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,6 +29,17 @@ _FALLBACK_IDENTITY = b"""\
 \tpath = /etc/gitconfig
 \tpath = ~/.config/git/config
 """
+_NAMES = r"^(core\.(excludesfile|autocrlf|eol)|includeif\..*\.path)$"
+_MAX_INCLUDE_DEPTH = 3
+_TEST_CONDITION = """
+file=$(mktemp) || exit
+trap 'rm -f "$file"' EXIT
+echo '[oah] holds' > "$file"
+export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0="includeIf.$1.path" GIT_CONFIG_VALUE_0="$file"
+git -c 'safe.directory=*' config --bool oah.holds
+"""
+RunInCheckout = Callable[[tuple[str, ...]], bytes]
+"""Runs a command in a session's checkout and sandbox, and returns its output. Raises OSError."""
 _URL_RULES = ".gitconfig-oah-urls"
 _GITCONFIG = b"[include]\n\tpath = ~/.gitconfig-oah\n" + _FALLBACK_IDENTITY
 
@@ -40,25 +52,59 @@ class UserGitConfig:
     settings: dict[str, str]
 
 
-def read_user_config(search_path: str, cwd: Path) -> UserGitConfig:
-    """Read the system and global configuration as it applies in `cwd`.
+def read_user_config(search_path: str, run_in_checkout: RunInCheckout | None = None) -> UserGitConfig:
+    """Read the system and global configuration.
 
-    The repository's own values are skipped, because an agent could point them at the worker's files.
+    The worker reads it outside any repository, because an agent could point a repository's own at the worker's files.
+    `run_in_checkout` is used only to test the condition of an `includeIf` that has one of the settings.
     """
-    command = ("git", "config", "-z", "--show-scope", "--get-regexp", r"^core\.(excludesfile|autocrlf|eol)$")
     settings = {}
-    with contextlib.suppress(OSError, subprocess.TimeoutExpired):
-        done = subprocess.run(command, cwd=cwd, capture_output=True, timeout=30, check=False)
-        fields = os.fsdecode(done.stdout).split("\0")
-        for scope, entry in zip(fields[::2], fields[1::2], strict=False):
-            name, _, value = entry.partition("\n")
-            if scope in ("system", "global"):
-                settings[name] = value
+    for conditions, name, value in _list_settings((), ()):
+        if all(run_in_checkout is not None and _holds(each, run_in_checkout) for each in conditions):
+            settings[name] = value
     default = os.path.join(os.environ.get("XDG_CONFIG_HOME") or "~/.config", "git/ignore")
     rules = b""
     with contextlib.suppress(OSError):
         rules = Path(os.path.expanduser(settings.pop("core.excludesfile", default))).read_bytes()
     return UserGitConfig(rules, settings | (LFS_FILTER if shutil.which("git-lfs", path=search_path) else {}))
+
+
+def _list_settings(source: tuple[str, ...], conditions: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], str, str]]:
+    """Yield the conditions, name and value of each setting in order. `source` has the options that select a file."""
+    command = ("git", "config", *source, "--includes", "-z", "--show-origin", "--get-regexp", _NAMES)
+    env = {**os.environ, "GIT_DIR": os.devnull}
+    try:
+        output = subprocess.run(command, cwd="/", env=env, capture_output=True, timeout=30, check=False).stdout
+    except (OSError, subprocess.TimeoutExpired):
+        return
+    fields = os.fsdecode(output).split("\0")
+    for origin, entry in zip(fields[::2], fields[1::2], strict=False):
+        name, _, value = entry.partition("\n")
+        if not origin.startswith("file:"):
+            continue
+        if name.startswith("core."):
+            yield conditions, name, value
+        elif len(conditions) < _MAX_INCLUDE_DEPTH:
+            directory = os.path.dirname(origin.removeprefix("file:"))
+            condition = _anchor(name.removeprefix("includeif.").removesuffix(".path"), directory)
+            path = os.path.join(directory, os.path.expanduser(value))
+            yield from _list_settings(("--file", path), (*conditions, condition))
+
+
+def _anchor(condition: str, directory: str) -> str:
+    """Return a condition with an absolute path, because the sandbox has neither the user's home nor its files."""
+    kind, _, pattern = condition.partition(":")
+    start, _, rest = pattern.partition("/")
+    if not (kind.startswith("gitdir") and start in ("~", ".")):
+        return condition
+    return f"{kind}:{os.path.realpath(directory if start == '.' else os.path.expanduser(start))}/{rest}"
+
+
+def _holds(condition: str, run_in_checkout: RunInCheckout) -> bool:
+    try:
+        return run_in_checkout(("/bin/sh", "-c", _TEST_CONDITION, "test", condition)) == b"true\n"
+    except OSError:
+        return False
 
 
 def format_config(settings: dict[str, str]) -> bytes:

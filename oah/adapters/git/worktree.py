@@ -206,7 +206,11 @@ class GitWorktrees:
         """Return the user's global ignore rules if `.worktreeinclude` needs them. Git runs without the user's home."""
         if not os.path.exists(repo / ".worktreeinclude"):
             return ""
-        return os.fsdecode(read_user_config(self.path, repo).ignore_rules.replace(b"\0", b""))
+        user, env = AgentUser(self.uid, self.gid, self.sandbox), git_environment(repo, self.path)
+        config = read_user_config(
+            self.path, lambda argv: user.run(argv, cwd=repo, env=env, timeout=self.timeout).stdout
+        )
+        return os.fsdecode(config.ignore_rules.replace(b"\0", b""))
 
     def _is_allowed(self, path: Path) -> bool:
         return any(path.is_relative_to(os.path.realpath(root)) for root in (*self.allowed, *self.granted()))
