@@ -228,8 +228,11 @@ class GitTransport:
         lines = (errors.replace(token, "***") if token else errors).splitlines()
         text = " ".join(line.strip() for line in lines if not _PROGRESS_LINE.search(line))[-800:]
         message = f"git failed for {self.repository.url}: {text}"
+        # A name such as `certificates` must not match a pattern, and a name such as `a` must not damage git's words.
+        name = self.repository.address.path
+        without_name = re.sub(("" if "/" in name else "(?<=[/:'])") + re.escape(name), "", text)
         for code, pattern, hint in _FAILURES:
-            if re.search(pattern, text.replace(self.repository.address.path, "")):
+            if re.search(pattern, without_name):
                 return AgentError(message, code=code, hint=self._advise_on_secret(code) or hint)
         return AgentError(message, code="repository_failed")
 

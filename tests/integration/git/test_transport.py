@@ -11,6 +11,22 @@ from oah.core.model.repositories.repository import GitRepository
 from oah.errors import AgentError
 
 
+def fail(directory, message, url, secret=None):
+    (directory / "git").write_text(f'#!/bin/sh\necho "fatal: {message}" >&2\nexit 128\n')
+    (directory / "git").chmod(0o755)
+    transport = GitTransport(
+        repository=GitRepository(url=url, secret=secret),
+        credential=lambda: secret and "dummy-token",
+        progress=SimpleNamespace(raise_if_stopped=lambda: None),
+        private=directory,
+        search_path=f"{directory}{os.pathsep}{os.defpath}",
+        stall=timedelta(minutes=1),
+    )
+    with pytest.raises(AgentError) as raised:
+        transport.remote(directory, "fetch")
+    return raised.value
+
+
 @pytest.mark.parametrize(
     ("secret", "hint"),
     [
@@ -19,16 +35,19 @@ from oah.errors import AgentError
     ],
 )
 def test_refused_credential_is_named_by_its_secret(tmp_path, secret, hint):
-    (tmp_path / "git").write_text("#!/bin/sh\necho 'fatal: Authentication failed' >&2\nexit 128\n")
-    (tmp_path / "git").chmod(0o755)
-    transport = GitTransport(
-        repository=GitRepository(url="http://127.0.0.1:1/team/shop.git", secret=secret),
-        credential=lambda: secret and "dummy-token",
-        progress=SimpleNamespace(raise_if_stopped=lambda: None),
-        private=tmp_path,
-        search_path=f"{tmp_path}{os.pathsep}{os.defpath}",
-        stall=timedelta(minutes=1),
-    )
-    with pytest.raises(AgentError) as raised:
-        transport.remote(tmp_path, "fetch")
-    assert (raised.value.code, raised.value.hint) == ("repository_authentication", hint)
+    error = fail(tmp_path, "Authentication failed", "http://127.0.0.1:1/team/shop.git", secret)
+    assert (error.code, error.hint) == ("repository_authentication", hint)
+
+
+@pytest.mark.parametrize("name", ["a", "access", "team/certificates"])
+@pytest.mark.parametrize(
+    ("message", "code"),
+    [
+        ("Authentication failed for '{url}/'", "repository_authentication"),
+        ("unable to access '{url}/': The requested URL returned error: 503", "repository_unreachable"),
+        ("'{name}.git' does not appear to be a git repository", "repository_not_found"),
+    ],
+)
+def test_name_of_the_repository_does_not_change_the_code(tmp_path, name, message, code):
+    url = f"http://127.0.0.1:1/{name}.git"
+    assert fail(tmp_path, message.format(url=url, name=name), url).code == code
