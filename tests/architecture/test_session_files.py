@@ -56,7 +56,7 @@ def test_package_has_no_other_file_access(package):
 HOME_EXCEPTIONS = {
     "These manage the worker's own directories, and the records beside a session's, which no agent can write.": """
         checkpoints.py cleanup.py directory.py session_trees.py setup_entries.py spare_directories.py spare_storage.py
-        snapshots/index.py snapshots/shared_bases.py
+        snapshots/index.py snapshots/shared_bases.py start_stamp.py
     """,
     "These walk, delete or assign whole trees without following links. The primitives handle one entry at a time.": """
         layout.py snapshots/scan.py snapshots/writer.py workdir/agent_user.py
