@@ -271,7 +271,7 @@ class WorkerContext:
     """Whether the worker shares its process with other components, so that a drain does not exit it."""
     lock_id: str = ""
     """Identifies the lock on the worker's name, until the machine reboots."""
-    read_start_stamp: Callable[[], str | None] = lambda: None
+    read_start_stamp: Callable[[], str | None]
     """Returns the ID of the worker that last started on this worker's disk."""
     place: str | None = None
     """Identifies this host's home storage. None disables host affinity."""

@@ -168,6 +168,7 @@ def context(store: Any, broker: Any, *, clock: ManualClock | None = None, **rest
         "find_start_fault": lambda profile, code: None,
         "on_ready": lambda: None,
         "exchanges": None,
+        "read_start_stamp": lambda: None,
         **NO_PROCESS,
     }
     return WorkerContext(**{**parts, **rest})
