@@ -238,7 +238,7 @@ class GitExchange:
             self._locate_copy(child).remove()
 
     def _find_recorded(self, checkout: Checkout, child: Child) -> Change | None:
-        series = workplace.name_later_base(child)
+        series = workplace.name_series(child)
         steps = checkout.read_steps(child.session.id)
         ordered = order_steps(steps, self._read_legacy(child, has_journal=bool(steps)))
         return next((each.changes[series] for each in reversed(ordered) if series in each.changes), None)
@@ -254,7 +254,7 @@ class GitExchange:
                 yield child, checkout.plan(self._build_request(checkout, child))
 
     def _build_request(self, checkout: Checkout, child: Child, *, from_base: bool = False) -> Request:
-        later = workplace.name_later_base(child)
+        later = workplace.name_series(child)
         series = WHOLE if from_base else later
         changes = {series: self._load_change(checkout, child, is_whole=series != later)}
         for other, summary in ((WHOLE, child.whole_change), (later, child.change)):

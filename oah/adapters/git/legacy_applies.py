@@ -24,7 +24,7 @@ from oah.core.model.runs.report import DiffSummary
 from oah.core.model.sessions.applies import WHOLE, Change, Outcome, Step, read_entries
 from oah.core.model.sessions.delegation import Child
 from oah.core.parsing.patch import FilePatch, split_patch
-from oah.core.policy.delegation.workplace import find_base, is_base, name_later_base
+from oah.core.policy.delegation.workplace import find_base, is_base, name_series
 from oah.files import journal
 
 _FILE_MODE = "100644"
@@ -84,7 +84,7 @@ def decode_lead_record(child: Child, record: Mapping[str, Any], patch: bytes) ->
         return []
     base = find_base(child)
     applied = b"".join(each.text for each in split_patch(patch) if each.path not in withheld)
-    changes = {name_later_base(child): Change(patch=applied, digest=str(digest), base=base["tree"] if base else None)}
+    changes = {name_series(child): Change(patch=applied, digest=str(digest), base=base["tree"] if base else None)}
     return [Step(name=str(digest), changes=changes, before=before, conflicts=conflicts)]
 
 

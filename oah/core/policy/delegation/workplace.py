@@ -110,6 +110,18 @@ def name_later_base(child: Child) -> str:
     return "" if base is None or is_base(child, None) else base
 
 
+def name_series(child: Child) -> str:
+    """Return the name of the series of applies to which a child's change belongs.
+
+    A later task can start from the first task's tree again, after the lead has undone an apply. Its change then lacks
+    the work of that apply, and does not continue it.
+    """
+    change, whole = child.change, child.whole_change
+    if change and whole and change.base and change.digest != whole.digest:
+        return change.base
+    return name_later_base(child)
+
+
 def _list_trees(child: Child) -> list[SharedTree]:
     delegated = read_delegated(child.session)
     files = delegated and get_latest_files(delegated)
