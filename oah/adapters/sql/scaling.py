@@ -20,7 +20,7 @@ from oah.adapters.sql.schema.fleet import OPEN_DECISION
 from oah.adapters.sql.schema.fleet import scale_decisions as table
 from oah.core.model.ids import WorkerId
 from oah.core.model.scaling.scale_down import PendingRemoval
-from oah.core.model.stored import Shape, list_fields
+from oah.core.model.stored import AnyKey, Shape, list_fields
 from oah.errors import Conflict
 from oah.ports.store.fleet.rollouts import NewWorkerCommand
 from oah.ports.store.fleet.scaling import DecisionFilter, NewDecision, ScaleDecision, ScaleOutcome
@@ -96,7 +96,7 @@ class ScalingRepository(Repository):
         values = {"outcome": outcome.value, "detail": dict(detail), "version": decision.version + 1}
         statement = _build_versioned_update(decision).values(values).returning(table)
         removal = Shape(list_fields(PendingRemoval))
-        removals = Document(table.c.going, Shape({*going, *decision.going}, dict.fromkeys(going, removal)))
+        removals = Document(table.c.going, Shape(AnyKey(), dict.fromkeys(going, removal)))
         with self._database.write() as connection:
             stored = removals.over_row(connection, {"id": decision.id}, _serialize_removals(going))
             row = connection.execute(statement.values(going=stored)).first()

@@ -25,6 +25,14 @@ UNKNOWN_RESTRICTIONS = "unknown_restrictions"
 """The key under which a decoded template lists the restrictions that make it unusable."""
 
 
+class AnyKey:
+    """The keys of a mapping in which they are data, such as names. A write then replaces all of its entries."""
+
+    def __contains__(self, key: object) -> bool:
+        """Return True for every key."""
+        return True
+
+
 @dataclass(frozen=True, slots=True)
 class Shape:
     """The keys that this release knows in one kind of document.
