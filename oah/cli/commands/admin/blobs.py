@@ -12,7 +12,7 @@ import click
 from oah.cli.display.confirmation import confirm
 from oah.cli.display.output import emit_json, field, json_option, print_list
 from oah.cli.errors import print_warning
-from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.connection import Connection, pass_connection, pass_plain_connection
 from oah.cli.server_access.direct import direct_store
 from oah.core.parsing.masking import mask_url
 from oah.errors import Conflict
@@ -100,7 +100,7 @@ def verify(connection: Connection, /, *, as_json: bool) -> None:
 @blobs.command("accept-loss")
 @click.argument("session_id", metavar="SESSION")
 @json_option
-@pass_connection
+@pass_plain_connection
 def accept_loss(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
     """Let a session continue without the content of a damaged shared base.
 
