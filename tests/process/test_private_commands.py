@@ -50,6 +50,8 @@ ARGUMENTS = {
     "schedule create": "sample @yearly true --agent shell",
     "schedule update": "sample --cron @daily",
     "session create": "--agent shell",
+    "session erase": "--session-key absent --yes",
+    "session update": "{session_id} --withdraw-approvals",
     "top": "--once",
     "webhook update": "sample --off",
     "worker cordon": "sample",

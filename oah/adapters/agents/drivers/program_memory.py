@@ -1,8 +1,8 @@
 """Keep the choices that a program has saved from outranking its session's settings.
 
-Claude Code saves approvals in a checkout's local settings, and resumes a conversation with its last model. Codex saves
-approvals as rules in its home. A record in the session's home has what earlier launches did, so it moves, forks and
-rewinds with those files.
+A program can save approvals in a checkout's local settings or as rules in its home, and can resume a conversation with
+its last model. A record in the session's home has what earlier launches did, so it moves, forks and rewinds with those
+files.
 """
 
 from __future__ import annotations

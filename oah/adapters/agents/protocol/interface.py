@@ -81,7 +81,7 @@ class Client(Protocol):
         """Start a turn. The response arrives when it ends.
 
         With `is_literal`, a program that `takes_literal_text` expands no path in the whole message. Without it, `text`
-        follows the files, because Claude Code expands only a message's last block. Such a program also runs a
+        follows the files, because the program expands only a message's last block. Such a program also runs a
         slash command only with `is_command`.
         """
 

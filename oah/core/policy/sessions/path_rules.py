@@ -125,7 +125,7 @@ def _resolve(pattern: str, cwd: str) -> _Segments | None:
     """Resolve a rule's pattern against `cwd`, and return its segments from the file system's root.
 
     Returns None for a pattern that starts with `~` or a single `/`, because it has a separate absolute form.
-    Claude Code drops a final `/**` first, so `NAME/**` matches at any depth as `NAME` does.
+    The program drops a final `/**` first, so `NAME/**` matches at any depth as `NAME` does.
     """
     if pattern.startswith("//"):
         return _split(pattern.removesuffix("/**"))
