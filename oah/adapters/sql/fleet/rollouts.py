@@ -24,7 +24,7 @@ from oah.adapters.sql.schema.fleet import rollouts as table
 from oah.core.model.fleet.drain import parse_drain_options
 from oah.core.model.fleet.rollout import Member, Rollout, RolloutRules, RolloutState, Stage
 from oah.core.model.ids import WorkerId
-from oah.core.model.stored import Shape, list_fields
+from oah.core.model.stored import AnyKey, Shape, list_fields
 from oah.errors import Conflict, NotFound
 from oah.ports.store.fleet.rollouts import NewWorkerCommand
 from oah.ports.store.protocol import Page
@@ -98,7 +98,7 @@ class RolloutRepository(Repository):
         if not rollout.state.is_active:
             changed["ended_at"] = now()
         members = _serialize_members(rollout.members)
-        shape = Shape(members, dict.fromkeys(members, Shape({*list_fields(Member), "number"})))
+        shape = Shape(AnyKey(), dict.fromkeys(members, Shape({*list_fields(Member), "number"})))
         with self._database.write() as connection:
             changed["members"] = Document(table.c.members, shape).over_row(connection, {"id": rollout.id}, members)
             updated = connection.execute(
