@@ -260,8 +260,9 @@ def pass_connection(command: Callable[Concatenate[Connection, _P], _R]) -> Calla
 
     @wraps(command)
     def resolve(connection: Connection, /, *args: _P.args, **kwargs: _P.kwargs) -> _R:
+        is_literal = kwargs.get("direct") or kwargs.get("by_key")
         for name in ("session_id", "session"):
-            if isinstance(text := kwargs.get(name), str) and not (kwargs.get("direct") or text.startswith("ses_")):
+            if isinstance(text := kwargs.get(name), str) and not (is_literal or text.startswith("ses_")):
                 kwargs[name] = find_by_key(connection.client, text, kwargs.get("workspace")) or text
         return command(connection, *args, **kwargs)
 
