@@ -1,8 +1,8 @@
 """Random work of an agent and a user, after which each apply must give what plain `git merge` gives.
 
 The oracle makes a commit of each version of the session's files, and merges it into a commit of the checkout's files.
-Every turn also adds a file of its own, which only a stash, a reset or a revert removes again. That file shows
-whether anything is left of an apply.
+Every turn also adds a file of its own, which only a stash, a reset or a revert removes again. Nothing is left of an
+apply once all such files that it has written are gone.
 """
 
 import random
@@ -25,7 +25,7 @@ MARKER = re.compile(rb"(?m)^([<=>]{7}).*\n")
 @dataclass
 class Applied:
     commit: str
-    own_file: str
+    own_files: set[str]
 
 
 class Oracle:
@@ -58,7 +58,6 @@ class Machine:
         self.repository = create_repository(root / "repository", FILES)
         self.oracle = Oracle(root, self.repository)
         self.applied = []
-        self.own_file = ""
 
     def run(self, rounds):
         for _ in range(rounds):
@@ -84,8 +83,8 @@ class Machine:
 
     def work(self):
         self.resolve(self.agent)
-        self.own_file = f"turn-{next(self.numbers)}"
-        (self.agent.cwd / self.own_file).write_text(f"{self.own_file}\n")
+        own_file = f"turn-{next(self.numbers)}"
+        (self.agent.cwd / own_file).write_text(f"{own_file}\n")
         for _ in range(3):
             self.edit(self.agent)
         commit = "git add -A; git commit -qm work"
@@ -115,17 +114,18 @@ class Machine:
 
     def apply(self):
         before = read_files(self.owner.cwd)
-        while self.applied and self.applied[-1].own_file not in before:
+        while self.applied and self.applied[-1].own_files.isdisjoint(before):
             self.applied.pop()
         earlier = [each.commit for each in self.applied[-1:]]
         theirs = self.oracle.commit(self.agent, *self.list_parents(self.agent), *earlier)
         ours = self.oracle.commit(self.owner, *self.list_parents(self.owner), *earlier)
         expected, conflicts = self.oracle.merge(ours, theirs)
-        written, reported_conflicts = self.merge()
+        written, reported_conflicts, undone = self.merge()
         after = read_files(self.owner.cwd)
         assert normalize(after) == normalize(expected)
         assert (written - conflicts, reported_conflicts) == (list_changed(before, after) - conflicts, conflicts)
-        self.applied.append(Applied(theirs, self.own_file))
+        assert {name for each in self.applied for name in each.own_files}.difference(after) <= undone
+        self.applied.append(Applied(theirs, {name for name in after.keys() - before if name.startswith("turn-")}))
         self.resolve(self.owner)
 
 
@@ -148,7 +148,7 @@ class UserMachine(Machine):
 
     def merge(self):
         outcome = self.session.apply()
-        return list_names(outcome.files), set(outcome.conflicts)
+        return list_names(outcome.files), set(outcome.conflicts), set(outcome.undone)
 
 
 class LeadMachine(Machine):
@@ -195,7 +195,7 @@ class LeadMachine(Machine):
 
     def merge(self):
         merge = self.pair.apply()
-        return set(merge["merged"]), set(merge["conflicts"])
+        return set(merge["merged"]), set(merge["conflicts"]), set(merge["reworked"])
 
 
 @pytest.mark.parametrize("seed", [*range(2), *(pytest.param(each, marks=pytest.mark.release) for each in range(2, 40))])
