@@ -86,7 +86,8 @@ class ChildCheckout:
         delivery = self._update(files, start)
         parents = ("-p", own, "-p", self._commit_delivered(files["tree"])) if own else ()
         ref = name_task_ref(self.run.session_id) if start else name_start_ref(self.run.session_id)
-        record = json.dumps({"blob": files["blob"], "run": self.run.id, "delivery": asdict(delivery)})
+        since = taken.get("since") if start in ("", files["tree"]) else self.run.id
+        record = json.dumps({"blob": files["blob"], "run": self.run.id, "since": since, "delivery": asdict(delivery)})
         with self.open_staging() as staging:
             staging.call("mark_start", ref, files["tree"], *parents, stdin=record.encode())
         return delivery

@@ -61,6 +61,7 @@ def encode_lead_record(child: Child, outcome: Outcome) -> bytes:
         "part": change.digest,
         "digest": child.whole_change and child.whole_change.digest,
         "base": change.base,
+        "series": name_series(child),
         "blob": change.blob,
         "before": {path: entry or missing for path, entry in outcome.before.items()},
         "conflicts": outcome.conflicts,
@@ -75,7 +76,8 @@ def decode_lead_record(child: Child, record: Mapping[str, Any], patch: bytes) ->
     digest = record.get("part", record.get("digest"))
     # The lead can edit its record, and must not read another blob through it.
     is_trusted = hashlib.sha256(patch).hexdigest() == digest if "part" in record else bool(digest)
-    if not (is_trusted and is_base(child, record.get("base"))):
+    series = name_series(child)
+    if not (is_trusted and is_base(child, record.get("base")) and record.get("series", series) == series):
         return []
     try:
         before = read_entries(record.get("before", {}))
@@ -84,7 +86,7 @@ def decode_lead_record(child: Child, record: Mapping[str, Any], patch: bytes) ->
         return []
     base = find_base(child)
     applied = b"".join(each.text for each in split_patch(patch) if each.path not in withheld)
-    changes = {name_series(child): Change(patch=applied, digest=str(digest), base=base["tree"] if base else None)}
+    changes = {series: Change(patch=applied, digest=str(digest), base=base["tree"] if base else None)}
     return [Step(name=str(digest), changes=changes, before=before, conflicts=conflicts)]
 
 

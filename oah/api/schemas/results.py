@@ -61,6 +61,8 @@ def diff_document(diff: DiffSummary | None) -> documents.DiffSummary | None:
         document["head"] = diff.head
     if diff.unapplied is not None and diff.unapplied.base is not None:
         document["unapplied_base"] = diff.unapplied.base
+    if diff.unapplied is not None and diff.unapplied.since_run is not None:
+        document["unapplied_since"] = diff.unapplied.since_run
     return document
 
 

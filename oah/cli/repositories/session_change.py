@@ -62,14 +62,13 @@ def _fetch(client: Client, session_id: str, runs: Sequence[documents.Run], *, un
     if unapplied and base is None:  # An older server names no base, but each task has its own pack.
         series = hashlib.sha256(pack or patch).hexdigest()
         return SessionChange(changes={series: _describe(patch)}, series=series, pack=pack, runs=runs)
-    bases = {WHOLE: base} if later is None else {WHOLE: base, str(later): later}
-    series = [*bases][-1 if unapplied else 0]
+    newest = summary.get("unapplied_since") or (WHOLE if later in (None, base) else str(later))
+    bases = {WHOLE: base, newest: later or base}
+    series = newest if unapplied else WHOLE
     changes = {series: _describe(patch, bases[series], head)}
     for other in bases.keys() - changes.keys():
         with suppress(Forbidden, NotFound):
             changes[other] = _describe(client.session_diff(session_id, unapplied=other != WHOLE), bases[other], head)
-    if later == base and len({each.digest for each in changes.values()}) == 1:  # The later task continues the first.
-        changes, series = {WHOLE: changes[series]}, WHOLE
     return SessionChange(changes=changes, series=series, pack=pack, runs=runs)
 
 

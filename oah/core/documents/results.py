@@ -35,6 +35,7 @@ class DiffSummary(TypedDict):
     base: NotRequired[Annotated[str, "In a session's diff, the commit or tree from which the patch starts."]]
     head: NotRequired[Annotated[str, "In a session's diff that starts from a commit, the session's latest commit."]]
     unapplied_base: NotRequired[Annotated[str, "The tree from which a child's `unapplied` patch starts."]]
+    unapplied_since: NotRequired[Annotated[str, "The run at which the child got that tree in place of another."]]
 
 
 class ChangedFile(TypedDict):

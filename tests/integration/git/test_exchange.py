@@ -188,6 +188,24 @@ def test_command_merges_from_the_same_base_and_keeps_the_work_of_earlier_tasks(p
     assert (pair.lead.read("a"), pair.lead.read("ptr")) == (expected, "better\n")
 
 
+@pytest.mark.parametrize(("earlier_tasks", "by_command"), [(0, False), (1, False), (1, True)])
+def test_task_from_files_that_have_returned_removes_no_work_of_an_earlier_task(pair, earlier_tasks, by_command):
+    def apply():
+        _ = pair.apply_as_user(unapplied=True) if by_command else pair.apply()
+
+    for _ in range(earlier_tasks):
+        pair.task()
+        pair.lead.shell("echo mine > own; git add own; git commit -qm mine")
+    pair.task("echo code > ptr")
+    apply()
+    pair.task()
+    pair.lead.shell("git stash -qu")
+    pair.task("echo fix >> b")
+    pair.lead.shell("git stash pop -q")
+    apply()
+    assert pair.lead.shell("git status --short") == " M b\n?? ptr\n"
+
+
 @pytest.mark.parametrize(("earlier_tasks", "is_partial"), [(0, False), (1, False), (1, True)])
 def test_users_correction_of_a_change_that_the_command_merged_stays(pair, earlier_tasks, is_partial):
     for _ in range(earlier_tasks):

@@ -24,6 +24,7 @@ class DiffSummary:
         base: In a session diff, the commit from which the patch starts. For a lead's child, it is the lead's tree.
         head: In a session diff that starts from a commit, the session's own latest commit.
         unapplied: In the session diff of a child that has got newer files from its lead, its change since those files.
+        since_run: In such a change, the run at which the child got those files in place of other ones.
     """
 
     blob: str | None = None
@@ -38,6 +39,7 @@ class DiffSummary:
     base: str | None = None
     head: str | None = None
     unapplied: DiffSummary | None = None
+    since_run: str | None = None
 
     @property
     def for_lead(self) -> DiffSummary:

@@ -1,8 +1,8 @@
 """A session's change, and the record of its merges into one checkout.
 
 To *apply* a change is to merge it into a checkout's files. A *series* is a sequence of changes that replace each other
-as a session continues. Every session has the series of its whole change. A lead's child has a further series for each
-later task, whose changes start from the lead's files at that task.
+as a session continues. Every session has the series of its whole change. A lead's child begins a further series
+whenever a task brings it other files of the lead. The changes of that series start from those files.
 
 An *entry* is a file's mode and object ID in git, separated by a space. It is empty for a missing file.
 """
@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from oah.core.parsing.patch import FilePatch
 
 WHOLE = ""
-"""The name of the series of a session's whole change. A later task's series is named after the lead's files."""
+"""The name of the series of a session's whole change. A further series is named after its first run."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -113,13 +113,9 @@ def name_later_base(child: Child) -> str:
 def name_series(child: Child) -> str:
     """Return the name of the series of applies to which a child's change belongs.
 
-    A later task can start from the first task's tree again, after the lead has undone an apply. Its change then lacks
-    the work of that apply, and does not continue it.
+    A worker of release 0.9.0 does not record the run at which a series began, so its tree serves as the name.
     """
-    change, whole = child.change, child.whole_change
-    if change and whole and change.base and change.digest != whole.digest:
-        return change.base
-    return name_later_base(child)
+    return (child.change and child.change.since_run) or name_later_base(child)
 
 
 def _list_trees(child: Child) -> list[SharedTree]:
