@@ -117,14 +117,15 @@ def recover(top: str, journal: str) -> tuple[list[str], str]:
         return _roll_back(top, journal)
 
 
-def undo(top: str, journal: str, label: str | None) -> tuple[str, list[str], list[str]]:
+def undo(top: str, journal: str, label: str | None) -> tuple[str, dict[str, bool], list[str]]:
     """Roll back the latest entry, or the latest with a label, unless one of its files has changed since.
 
-    Returns the entry's name, its files, and those that have changed. The name is empty if no such entry has its copies.
+    Returns the entry's name, whether each of its files existed before it, and the files that have changed. The name is
+    empty if no such entry has its copies.
     """
     names = [each for each in _list_entries(journal) if label in (None, each.partition("-")[2])]
     if not (names := [each for each in names if os.path.isdir(f"{journal}/{each}/{COPIES}")]):
-        return "", [], []
+        return "", {}, []
     with locked_directory(Path(journal)), _defer_signals():
         _roll_back(top, journal)
         files = json.loads(_read(f"{journal}/{names[-1]}/manifest"))["files"]
@@ -132,7 +133,7 @@ def undo(top: str, journal: str, label: str | None) -> tuple[str, list[str], lis
         if not edited:
             os.rename(f"{journal}/{names[-1]}", f"{journal}/{_PENDING}")
             edited, _ = _roll_back(top, journal)
-        return names[-1], sorted(files), edited
+        return names[-1], {path: bool(files[path][0]) for path in sorted(files)}, edited
 
 
 SANDBOXED = (inspect, list_different, read_files, read_notes, replace, recover)

@@ -104,10 +104,27 @@ class Checkout:
             plan.files.write(plan.result.tree, self._journal, step.name, step.encode())
         return replace(outcome, filtered=filtered, copies=f"{self._journal}/{step.name}/{journal.COPIES}")
 
-    def undo(self, session_id: str | None) -> tuple[str, list[str]]:
+    def revert(self, run_id: str, patch: bytes) -> Outcome:
+        """Take a run's patch out of the files, completely or not at all. `undo` brings it back.
+
+        Raises Conflict, whose message says in which state the files are.
+        """
+        with _explain_refusal():
+            files = WorkingFiles(self.trees, self.trees.empty)
+            files.read(list_names(parts := split_patch(patch)))
+            tree = self.trees.unpatch(files.tree, parts)
+            withheld = files.list_unwritable(tree)
+            tree = files.omit(tree, withheld)
+            outcome = Outcome(files=self.trees.list_edits(files.tree, tree), filtered=files.list_filtered(tree))
+            name = self._read_journal(run_id)[1]
+            files.write(tree, self._journal, name, run_id.encode())
+        return replace(outcome, withheld=sorted(withheld), copies=f"{self._journal}/{name}/{journal.COPIES}")
+
+    def undo(self, session_id: str | None) -> tuple[str, dict[str, bool]]:
         """Restore the files from before the latest apply, or from before a session's latest one.
 
-        Returns the session's ID and the files. Raises NotFound, or Conflict if one of them has changed since.
+        Returns the ID of that session or reverted run, and whether each of the files exists now. Raises NotFound, or
+        Conflict if one of them has changed since.
         """
         shell = self.trees.shell
         try:

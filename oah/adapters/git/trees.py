@@ -97,6 +97,11 @@ class Trees:
         text = b"".join(each.text for each in parts)
         return self._read("patch_tree", tree, stdin=text) if text else tree
 
+    def unpatch(self, tree: str, parts: Iterable[FilePatch]) -> str:
+        """Return a tree of the working tree's files without a patch that they have."""
+        text = b"".join(each.text for each in parts)
+        return self._read("unpatch_tree", tree, self.empty, stdin=text) if text else tree
+
     def list_entries(self, tree: str) -> dict[str, str]:
         """Return the entry of each file."""
         rows = (each.partition("\t") for each in self.list_paths("g", "ls-tree", "-rz", "--full-tree", tree))

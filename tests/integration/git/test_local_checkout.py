@@ -106,13 +106,30 @@ def test_command_reports_what_it_wrote_and_can_be_undone(change, monkeypatch):
     listed, warnings = run("ses_1")
     assert (listed, "applied work in new, and" in warnings, "apply --from-base ses_1" in warnings) == ([], True, True)
     assert run("ses_1", "--from-base") == ([["added", "new"]], "")
-    assert run("--undo")[0] == [["restored", "new"]]
+    assert run("--undo")[0] == [["deleted", "new"]]
     (repo / "new").write_text("mine\n")
     refused = CliRunner().invoke(diffs.apply, ["--undo"], obj=connect({}, patch))
     assert refused.exception.message == "these files have changed since the apply: new"
     (repo / "new").unlink()
-    run("--undo")
+    assert run("--undo")[0] == [["restored", "a"], ["deleted", "new"]]
     assert git(repo, "status", "--short") == " D gone\n"
+
+
+def test_runs_changes_are_undone_and_brought_back_unless_their_lines_were_edited(change, monkeypatch):
+    repo, patch = change
+    monkeypatch.chdir(repo)
+    connection = connect({}, patch)
+    connection.client.diff.return_value = patch
+    summary = {"warning": None, "since_attempt": 1}
+    connection.client.run.return_value = {"id": "run_1", "session_id": "ses_1", "diff": summary}
+    git(repo, "apply", stdin=patch)
+    status = git(repo, "status", "--short")
+    assert CliRunner().invoke(diffs.diff, ["run_1", "--undo"], obj=connection).exit_code == 0
+    assert git(repo, "status", "--short") == ""
+    assert "changes of run run_1" in CliRunner().invoke(diffs.apply, ["--undo"], obj=connection).stderr
+    (repo / "new").write_text("mine\n")
+    refused = CliRunner().invoke(diffs.diff, ["run_1", "--undo"], obj=connection)
+    assert ("no file was changed" in refused.exception.message, git(repo, "status", "--short")) == (True, status)
 
 
 def test_apply_after_a_kill_first_restores_the_files(change):

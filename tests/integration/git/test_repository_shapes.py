@@ -1,14 +1,19 @@
 """In every kind of repository, an apply is exact, or is refused with its reason before anything changes."""
 
+import os
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
+from oah.adapters.blobs.directory import DirectoryBlobs
+from oah.adapters.git.diffs import GitChanges
 from oah.adapters.git.trees import list_names, show_path
 from oah.cli.repositories.local_checkout import open_checkout
 from oah.errors import Conflict
-from tests.support.harnesses.file_exchange import Pair, list_changed, read_files
+from tests.support.harnesses.file_exchange import Pair, Side, list_changed, read_files
 from tests.support.harnesses.worktree_session import WorktreeSession
+from tests.support.samples.breakers import session_value
 from tests.support.samples.repository_shapes import AGENT, MERGED, SHAPES, USER
 
 pytestmark = pytest.mark.expensive
@@ -55,6 +60,22 @@ def test_user_applies_a_worktree(tmp_path, name):
     with open_checkout(user.cwd) as checkout:
         checkout.undo(None)
     assert read_files(user.cwd) == before
+
+
+@pytest.mark.parametrize("name", ["plain", "lfs", "crlf", "encrypting-filter", "folder-to-link", "sha256"])
+def test_run_in_the_users_own_directory_is_undone(tmp_path, name):
+    shape = SHAPES[name]
+    user = Side(tmp_path, "user", shape.create(tmp_path))
+    user.shell(f"{shape.user}; {USER}")
+    before, blobs = read_files(user.cwd), DirectoryBlobs(tmp_path / "blobs")
+    changes = GitChanges(blobs=blobs, work=tmp_path / "work", private=(), limit=1 << 20, search_path=os.environ["PATH"])
+    run = SimpleNamespace(id="run_1", session_id="ses_1", attempt=1)
+    baseline = changes.begin(session_value("ses_1", cwd=str(user.cwd)), run, user.place, continues=False)
+    user.shell(f"{AGENT}; {shape.agent}")
+    with open_checkout(user.cwd) as checkout:
+        checkout.revert(run.id, blobs.get(baseline.diff().blob))
+    after = read_files(user.cwd)
+    assert {path: after[path][1] for path in after} == {path: before[path][1] for path in before}
 
 
 @pytest.mark.parametrize("name", SHAPES)

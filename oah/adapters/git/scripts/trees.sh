@@ -48,6 +48,13 @@ patch_tree() (
   g_whole write-tree --missing-ok
 )
 
+# Print tree $1, which has the working tree's files, without the patch on standard input. $2 is the empty tree.
+# A patch leads from an LFS file's pointer to its content, so git can reverse it only against the content.
+unpatch_tree() (
+  load_tree "$1" && expand_lfs "$2" </dev/null && g_whole apply --cached --reverse --whitespace=nowarn &&
+    g_whole write-tree --missing-ok
+)
+
 # Print those paths from standard input whose filter starts with the pattern $1.
 list_filtered() {
   g_whole check-attr -z --stdin filter | sed -zn "h;n;n;/^\\(unspecified\\|unset\\|set\\)\$/d;/^$1/{g;p}"

@@ -39,24 +39,42 @@ _unapplied_option = click.option(
 @click.command()
 @click.argument("run_id", metavar="[RUN]", required=False)
 @_stat_option
+@click.option("--undo", is_flag=True, help="Take the changes out of the current checkout instead of printing them.")
 @pass_connection
-def diff(connection: Connection, /, run_id: str | None, *, stat: bool) -> None:
+def diff(connection: Connection, /, run_id: str | None, *, stat: bool, undo: bool) -> None:
     """Print a run's changes as a patch.
 
     RUN defaults to the last run in this directory or on its private server.
 
     Apply it at the top of a repository with: oah run diff RUN | git apply
     """
+    if stat and undo:
+        raise click.UsageError("--stat and --undo cannot be combined")
     run_id = _find_last_run(connection) if run_id is None else run_id
     patch = connection.client.diff(run_id)
-    summary = connection.client.run(run_id)["diff"]
+    run = connection.client.run(run_id)
+    summary = run["diff"]
     assert summary is not None  # Otherwise, the run has no patch either.
     if stat:
         list_files(split_patch(patch), err=True)  # Scripts read the total from standard output.
     if stat or not patch or summary["warning"] or summary["since_attempt"] > 1:
         click.echo(describe_diff(summary), err=not stat)
-    if not stat:
+    if undo and patch:
+        _revert(run, patch)
+    elif not stat:
         print_patch(patch)
+
+
+def _revert(run: documents.Run, patch: bytes) -> None:
+    from oah.cli.display.applied import report_outcome
+    from oah.cli.repositories.local_checkout import open_checkout
+
+    with open_checkout(Path.cwd()) as checkout:
+        if checkout.recovery:
+            print_warning(format_cell(checkout.recovery))
+        outcome = checkout.revert(run["id"], patch)
+    report_outcome(outcome, show_id(run["session_id"]), None)
+    click.echo("to bring these changes back, run: oah session apply --undo", err=True)
 
 
 @click.command("diff")
@@ -120,10 +138,11 @@ def _undo(session_id: str | None) -> None:
     with open_checkout(Path.cwd()) as checkout:
         if checkout.recovery:
             print_warning(format_cell(checkout.recovery))
-        session_id, paths = checkout.undo(session_id)
-    click.echo(f"undid the last apply of session {show_id(session_id)}", err=True)
-    for path in paths:
-        click.echo(f"restored {format_cell(click.format_filename(path))}")
+        source, files = checkout.undo(session_id)
+    action = "brought back the changes of run" if source.startswith("run_") else "undid the last apply of session"
+    click.echo(f"{action} {show_id(source)}", err=True)
+    for path, exists in files.items():
+        click.echo(f"{'restored' if exists else 'deleted '} {format_cell(click.format_filename(path))}")
 
 
 def _apply(connection: Connection, name: str, *, announces: bool, unapplied: bool, from_base: bool) -> None:
