@@ -1,14 +1,15 @@
-"""Compare a session's branch with the server's branches. The clone must already have fetched the server's commits."""
+"""Compare a session's branch with the server's branches."""
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 
 from oah.adapters.git.clone import GitClone
 from oah.adapters.git.command import OBJECT_ID
-from oah.core.model.repositories.branches import Branches, Commit, Position
+from oah.core.model.repositories.branches import PLACEHOLDER_COMMIT, Branches, Commit, Position
 from oah.errors import AgentError
 
 _MAX_LANDING_CANDIDATES = 50
@@ -24,18 +25,29 @@ def read_branches(
     closed: str | None,
     pushed: Collection[str],
     protected: str | None,
+    refs: Mapping[str, str],
+    update_refs: Callable[[dict[str, str]], None],
 ) -> Branches:
-    """Compare the clone with the server. `closed` is the last commit of a pull request that is no longer open."""
-    others = filter(None, (remote, closed, protected))
-    output = clone.call("read_branches", clone.branch, base, *others)
+    """Compare the clone with the server. `closed` is the last commit of a pull request that is no longer open.
+
+    `refs` has the commit that each remote-tracking ref must have. If the clone's differ, `update_refs` first gets
+    those. Usually they do not, and one sandbox is enough.
+    """
+    arguments = (clone.branch, base, *filter(None, (remote, closed, protected)))
+    expected = os.fsencode("".join(f"{name} {refs[name]} " for name in sorted(refs)))
+    listing, _, output = clone.shell('read_branches_if_current "$@"', *arguments, stdin=expected).partition("\0")
+    if not output:
+        update_refs(dict(re.findall(r"([^ \n]+) (\w+)", listing)))
+        output = clone.call("read_branches", *arguments)
     header, _, log = output.partition("\0")
-    current, head, local, synced, retired, keeps, empty = (header.split("\n") + [""] * 7)[:7]
-    if not head or not all(OBJECT_ID.fullmatch(each) for each in (head, local, synced, retired) if each):
+    current, head, local, synced, retired, own_base, keeps, empty = (header.split("\n") + [""] * 8)[:8]
+    if not (head and own_base and all(OBJECT_ID.fullmatch(each) for each in (head, local, synced, retired) if each)):
         raise AgentError("git returned an invalid object ID", code="repository_failed")
     position: Position = "session_branch" if current == f"refs/heads/{clone.branch}" else "other_branch"
     branches = Branches(
         head=head,
         base=base,
+        is_on_placeholder=own_base == PLACEHOLDER_COMMIT,
         position=position if current else "detached",
         local=local or None,
         remote=remote,

@@ -19,6 +19,8 @@ class Inspection:
         is_complete: Whether git could read every file.
         added: The files that the head lacks, each with its line in `git ls-files --stage`.
         modified: The files that differ from the head's, in the same form.
+        base_tree: The tree of the clone's base commit, if that is known.
+        is_committed: Whether OAH has made `head` a commit of `tree`, so that another commit would change nothing.
     """
 
     tree: str
@@ -26,20 +28,28 @@ class Inspection:
     is_complete: bool = True
     added: Mapping[str, str] = field(default_factory=dict)
     modified: Mapping[str, str] = field(default_factory=dict)
+    base_tree: str | None = None
+    is_committed: bool = False
 
 
 def parse_inspection(output: str) -> Inspection:
     """Parse the output of the shell function `inspect`. Raises AgentError."""
     header, _, listing = output.partition("\n")
-    status, _, objects = header.partition(" ")
-    tree, _, head = objects.partition(" ")
+    status, tree, head, base_tree = [*header.split(" "), "", "", ""][:4]
     if not OBJECT_ID.fullmatch(tree) or (head and not OBJECT_ID.fullmatch(head)):
         raise AgentError("git returned an invalid object ID", code="repository_failed")
     fields = listing.split("\0")
     files: dict[str, dict[str, str]] = {"A": {}, "M": {}}
     for (_, mode, _, blob, kind), path in zip(map(str.split, fields[::2]), fields[1::2], strict=False):
         files[kind][path] = f"{mode} {blob} 0\t{path}"
-    return Inspection(tree=tree, head=head or None, is_complete=status == "0", added=files["A"], modified=files["M"])
+    return Inspection(
+        tree=tree,
+        head=head or None,
+        is_complete=status == "0",
+        added=files["A"],
+        modified=files["M"],
+        base_tree=base_tree if OBJECT_ID.fullmatch(base_tree) else None,
+    )
 
 
 class InspectionCache:
@@ -74,5 +84,5 @@ class InspectionCache:
         self.clear()
         head = create()
         if before is not None and before.is_complete and before.tree == tree:
-            self.current = Inspection(tree=tree, head=head)
+            self.current = Inspection(tree=tree, head=head, base_tree=before.base_tree, is_committed=True)
         return head

@@ -13,29 +13,39 @@ from tests.support.agents.scripted_agent import reply
 pytestmark = pytest.mark.expensive
 
 BUDGETS = {
-    "unchanged": {"subprocesses": 11, "stagings": 2, "saves": 1},
-    "checked": {"subprocesses": 16, "stagings": 3, "saves": 2},
-    "pushed": {"subprocesses": 46, "stagings": 5, "saves": 3},
+    None: {
+        "unchanged": {"subprocesses": 8, "sandboxes": 3, "contacts": 1, "stagings": 2, "saves": 1},
+        "edited": {"subprocesses": 9, "sandboxes": 3, "contacts": 1, "stagings": 2, "saves": 1},
+        "pushed": {"subprocesses": 38, "sandboxes": 12, "contacts": 3, "stagings": 4, "saves": 3},
+    },
+    "true": {
+        "unchanged": {"subprocesses": 9, "sandboxes": 4, "contacts": 1, "stagings": 2, "saves": 1},
+        "edited": {"subprocesses": 14, "sandboxes": 7, "contacts": 1, "stagings": 3, "saves": 2},
+        "pushed": {"subprocesses": 42, "sandboxes": 15, "contacts": 3, "stagings": 5, "saves": 3},
+    },
 }
+"""By the repository's check. The sandboxes are those of OAH's own git commands, and contacts go to the git server."""
 TEXTS = reply("<commit-message>Change the app</commit-message>")
 
 
-def test_turns_stay_within_their_budgets(site, monkeypatch):
+@pytest.mark.parametrize("check", BUDGETS)
+def test_turns_stay_within_their_budgets(site, monkeypatch, check):
     log = site.root / "stagings"
     wrapper = site.root / "bin/git"
     wrapper.write_text(f'#!/bin/sh\ncase "$*" in *" add --"*) echo >> {log};; esac\nexec {shutil.which("git")} "$@"\n')
     wrapper.chmod(0o755)
-    site.open_session(repository=site.repository(check="true"))
+    site.open_session(repository=site.repository(check=check))
     site.run()
     counts = Counter()
     start, launch, walk = subprocess.Popen, LauncherPool.run, writer.walk
 
     def count_process(argv, **options):
         counts["subprocesses"] += "sandbox.launcher" not in str(argv)
+        counts["contacts"] += not {"ls-remote", "fetch", "push"}.isdisjoint(argv)
         return start(argv, **options)
 
     def count_launch(*arguments, **options):
-        counts["subprocesses"] += 1
+        counts.update(("subprocesses", "sandboxes"))
         return launch(*arguments, **options)
 
     def count_walk(root, **options):
@@ -54,9 +64,9 @@ def test_turns_stay_within_their_budgets(site, monkeypatch):
     monkeypatch.setattr(writer, "walk", count_walk)
     assert {
         "unchanged": measure(reply()),
-        "checked": measure("echo >> app"),
+        "edited": measure("echo >> app"),
         "pushed": measure("echo >> app", TEXTS, publish={}),
-    } == BUDGETS
+    } == BUDGETS[check]
 
 
 @pytest.mark.journey

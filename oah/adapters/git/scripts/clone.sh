@@ -12,13 +12,23 @@ stage_privately() {
   [ $staged -le 1 ] || exit 1
 }
 
-# Print the status of `stage`, the files' tree and the head, and then the added and modified files.
-# An unborn head is printed as an empty string.
+# Print a line for each argument, with its object ID if it has one.
+resolve_each() {
+  printf '%s\n' "$@" | g cat-file --batch-check='%(objectname)' | while read -r id problem; do
+    [ -z "$problem" ] || id=
+    echo "$id"
+  done
+}
+
+# Print the status of `stage`, the files' tree, the head and the base's tree, and then the added and modified files.
+# An unborn head or a missing base is printed as an empty string.
 inspect() {
   stage_privately
   tree=$(g write-tree) || exit
-  head=$(g rev-parse -q --verify HEAD)
-  echo "$staged $tree $head"
+  { read -r head; read -r base; } <<END
+$(resolve_each HEAD "$BASE_REF^{tree}")
+END
+  echo "$staged $tree $head $base"
   [ -z "$head" ] || g diff-tree -r -z --diff-filter=AM "$head" "$tree" --
 }
 

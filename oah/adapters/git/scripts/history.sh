@@ -17,20 +17,22 @@ log() {
 read_branches() {
   branch=$1 base=$2; shift 2
   g symbolic-ref -q HEAD || echo
-  ids=$(printf '%s\n' HEAD "refs/heads/$branch" "$SYNCED_REF" "$RETIRED_REF" | g cat-file --batch-check='%(objectname)')
-  synced=
-  # A ref that does not exist gets an empty line.
-  for ref in head local synced retired; do
-    read -r id problem
-    [ -z "$problem" ] || id=
-    [ $ref != synced ] || synced=$id
-    echo "$id"
-  done <<END
-$ids
+  { read -r head; read -r own; read -r synced; read -r retired; read -r own_base; } <<END
+$(resolve_each HEAD "refs/heads/$branch" "$SYNCED_REF" "$RETIRED_REF" "$BASE_REF")
 END
+  printf '%s\n' "$head" "$own" "$synced" "$retired" "$own_base"
   [ -n "$synced" ] && { g merge-base --is-ancestor "$synced" HEAD || includes HEAD "$synced"; } && echo yes || echo
   g diff-tree --quiet "$(g merge-base HEAD "$base" "$BASE_REF")" HEAD || includes "$base" HEAD && echo yes || echo
   log HEAD "refs/heads/$branch" "$SYNCED_REF" "$RETIRED_REF" "$@" "^$base" "^$BASE_REF"
+}
+
+# Print the clone's copies of the server's branches and a NUL character.
+# Continue with `read_branches` only if they are those on standard input, which proves that their commits are here.
+read_branches_if_current() {
+  refs=$(g for-each-ref --format='%(if)%(symref)%(then)%(else)%(refname) %(objectname) %(end)' \
+    refs/remotes/origin "$UPSTREAM_REF") || exit
+  printf '%s\0' "$refs"
+  [ "$(printf %s "$refs" | tr -d '\n')" != "$(cat)" ] || read_branches "$@"
 }
 
 # Print the parts of a `ChangeSummary` for tree $1. The template comes from the base branch, as on a forge.

@@ -71,6 +71,7 @@ class Branches:
         landings: For published commits whose changes the base branch has or once had, the first commit that had them.
         keeps_changes: Whether `head` has all changes of `synced`, in whatever commits.
         is_empty: Whether merging `head` would leave the base branch as it is.
+        is_on_placeholder: Whether the clone's work still starts from the placeholder for an empty repository.
     """
 
     head: str
@@ -84,6 +85,7 @@ class Branches:
     landings: Mapping[str, str] = field(default_factory=dict)
     keeps_changes: bool = False
     is_empty: bool = False
+    is_on_placeholder: bool = False
     pull_request: PullRequestState | None = None
 
     def history(self, tip: str | None) -> set[str]:
