@@ -159,7 +159,7 @@ def _build_api_context(
             "start": prepared,
             **({"workers": lambda: _check_workers(workers)} if workers else {}),
         },
-        stuck=lambda: [reason for worker in workers for reason in worker.liveness.stuck()],
+        stuck=lambda: [reason for worker in workers for reason in worker.dispatch.liveness.stuck()],
         local_workers=lambda: frozenset(WorkerId(worker.id) for worker in workers),
         jobs=jobs,
         webhooks=build_webhook_limits(settings),
@@ -177,7 +177,7 @@ def _build_api_context(
 
 def _check_workers(workers: Sequence[Worker]) -> None:
     """Raise Unavailable if every embedded worker fails a check."""
-    failures = [worker.failed_checks() for worker in workers]
+    failures = [worker.dispatch.failed_checks() for worker in workers]
     if all(failures):
         raise Unavailable("; ".join(failures[0]))
 

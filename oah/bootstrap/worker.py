@@ -82,10 +82,11 @@ from oah.runtime.gc_tuning import collect_garbage
 from oah.runtime.group import ComponentGroup
 from oah.runtime.loop import Loop
 from oah.settings import PressureSettings, Settings
-from oah.worker.context import ProfileRules, RepositoryAdapters, WorkerContext, WorkerRules
+from oah.worker.context import RepositoryAdapters, WorkerContext
 from oah.worker.control.drain import resolve_shutdown_grace
 from oah.worker.identity import Identity, reserve_name
 from oah.worker.profile_checks import ProfileChecks
+from oah.worker.rules import ProfileRules, WorkerRules
 from oah.worker.served_pools import ServedPools
 from oah.worker.sole_session import SoleSession
 from oah.worker.worker import Worker
@@ -490,8 +491,8 @@ def run_worker(settings: Settings, *, find_caller_keys: Callable[[str], CallerKe
         host=section.host,
         port=section.port,
         reasons=lambda: worker.unready_reasons() or list_store_failures(resources),
-        stuck=lambda: worker.liveness.stuck(),
-        pages={"/pool": lambda: worker.slot_scaler.view()},
+        stuck=lambda: worker.dispatch.liveness.stuck(),
+        pages={"/pool": lambda: worker.capacity.scaler.view()},
     )
     worker = build_worker(
         resources, endpoint=endpoint, on_drain=lambda: _request_stop(group), find_caller_keys=find_caller_keys

@@ -4,30 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from datetime import timedelta
 from pathlib import Path
 from typing import Protocol
 
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.fleet.drain import AtDeadline
 from oah.core.model.fleet.protection import Protection
-from oah.core.model.fleet.worker import WorkerUse
 from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
-from oah.core.model.providers.provider_rules import ProviderRules
-from oah.core.model.runs.hook import Hook
 from oah.core.model.sessions.session import Session
-from oah.core.model.sessions.settings_layout import SettingsLayout
-from oah.core.model.storage.home import HomeMode, HomeRules
 from oah.core.policy.dispatch import claim_order
-from oah.core.policy.dispatch.breaker import Withdrawal
 from oah.core.policy.fleet import pressure
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.isolation.protection import list_run_warnings
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.runs import auto_answer
 from oah.core.policy.runs.auto_answer import Rule
-from oah.core.policy.runs.retry import RetryRules
-from oah.ports.agent import AgentFactory, KillEscalation
+from oah.ports.agent import AgentFactory
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
@@ -48,108 +39,12 @@ from oah.ports.workdir import ChangeTracker, LocalDirectories
 from oah.services.recovery.recover import RecoverOwners
 from oah.worker.avoided_work import AvoidedWork
 from oah.worker.broken_profiles import BrokenProfiles
+from oah.worker.lane_selection import LaneSelection
 from oah.worker.preflight import Preflight
 from oah.worker.profile_checks import ProfileChecks
+from oah.worker.rules import ProfileRules, WorkerRules
 from oah.worker.served_pools import ServedPools
 from oah.worker.sole_session import SoleSession
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class WorkerRules:
-    """Worker limits and intervals. The settings reference lists their defaults."""
-
-    slots: int
-    """Maximum open slots, reported as the worker's capacity."""
-    parked: int
-    lease: timedelta
-    warm_idle: timedelta
-    affinity: timedelta
-    drain_grace: timedelta
-    drain_then: AtDeadline = AtDeadline.REQUEUE
-    """Action for runs that are still active when the grace period ends."""
-    heartbeat: timedelta
-    ladder: KillEscalation = field(default_factory=KillEscalation)
-    slots_min: int | None = None
-    """Minimum open slots. None keeps all slots open."""
-    slot_idle: timedelta = timedelta(minutes=1)
-    """Idle time after which a slot is closed."""
-    stuck: timedelta = timedelta(minutes=1)
-    """Time without progress after which a dispatch loop fails the liveness check."""
-    waiting: int = 64
-    """Runs allowed to wait without a slot. Each additional one reduces the capacity for its workspace."""
-    output_bytes: int = 1152 * 1024
-    """Maximum bytes of `run.output` event text per attempt. It covers the head, notices and tail of one turn."""
-    home_wait: timedelta = timedelta(minutes=1)
-    """How long a session waits for the absent host that has its local home."""
-    cleanup: timedelta = timedelta(minutes=1)
-    """Interval between cleanups of closed sessions' directories."""
-    checkpoint: timedelta = timedelta(seconds=30)
-    """Interval between the checkpoints of a turn, or zero for none."""
-    sleep: timedelta = timedelta(minutes=10)
-    """How long a run waits for an approval before it gives up its process and lease, or zero for no limit."""
-    breaker_delay: timedelta = timedelta(0)
-    """The longest time for which a circuit breaker may delay a run, or zero for no breakers."""
-    expects_isolation: bool = True
-    """False if the operator has turned isolation off."""
-    agent_uid: int | None = None
-    agent_gid: int | None = None
-    """Agents run with this user and group ID. None keeps the worker's own."""
-
-    @property
-    def min_open_slots(self) -> int:
-        """The number of slots that are always open."""
-        return self.slots if self.slots_min is None else min(self.slots_min, self.slots)
-
-    @property
-    def period(self) -> timedelta:
-        """Interval between lease renewals and between liveness marks: one sixth of the lease."""
-        return self.lease / 6
-
-    @property
-    def margin(self) -> timedelta:
-        """How long before lease expiry an agent is killed: one sixth of the lease."""
-        return self.lease / 6
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProfileRules:
-    """What a worker needs to know about one agent profile, merged over the deployment's defaults."""
-
-    slot_weight: int = 1
-    """The number of worker slots that the profile's agent occupies."""
-    memory_bytes: int = 0
-    """The memory that the agent needs according to the profile, or 0."""
-    home: HomeRules | None = None
-    """How the agent's home directory is stored, or None if the agent has no files."""
-    provider: ProviderRules | None = None
-    """How its program reaches its model, or None if it has no model."""
-    retry: RetryRules = field(default_factory=RetryRules)
-    hooks: tuple[Hook, ...] = ()
-    """The deployment's hooks followed by the profile's."""
-    answers: tuple[Rule, ...] = ()
-    wait_timeout: timedelta = timedelta(days=1)
-    """How long a question may remain unanswered."""
-    reloads_env: bool = False
-    """Whether its program reads its variables from `run.env` before each run."""
-    takes_messages: bool = True
-    takes_instructions: bool = False
-    """Whether the profile can add text to the agent's system prompt."""
-    takes_tools: bool = False
-    """Whether its agent can get the delegation tools."""
-    has_model: bool = False
-    """Whether its program is known to pass its input to a model, instead of executing it."""
-    has_own_sandbox: bool = False
-    """Whether its program runs commands in new namespaces, unless it has all permissions."""
-    program: str = ""
-    """The name by which its program is found on the PATH."""
-    shell_script_variables: tuple[str, ...] = ()
-    """The variables that name a script for its program to load before each shell command."""
-    skills_directory: str | None = None
-    """The directory below the home in which its program finds the user's skills."""
-    settings_layout: SettingsLayout | None = None
-    """How its program stores settings."""
-    agent_files: tuple[str, ...] = ()
-    """The patterns of the files that configure any profile's program in a repository."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -173,7 +68,7 @@ class ProcessUsage(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WorkerContext:
-    """A worker's dependencies and settings.
+    """A worker's dependencies and settings. Its subsystems pass each component only those that it uses.
 
     `witness_broker` is a second Redis broker for lease renewals. It has its own connection and timeout, so that other
     calls cannot delay a renewal.
@@ -281,14 +176,17 @@ class WorkerContext:
     """The pools to serve in place of `pool`, if this worker runs the sessions of `oah exec`."""
 
     @property
-    def use(self) -> WorkerUse | None:
-        """The lifecycle stage of a single-use worker, which serves only one session. None for any other worker."""
-        return None if self.sole_session is None else self.sole_session.use
-
-    @property
-    def takes_new_sessions(self) -> bool:
-        """Whether the worker may take a new session. A single-use worker may do so only until it has had one."""
-        return self.use in (None, WorkerUse.FRESH)
+    def serving(self) -> LaneSelection:
+        """The lanes from which the worker claims."""
+        return LaneSelection(
+            lanes=self.lanes,
+            profile=self.profile,
+            profile_checks=self.profile_checks,
+            broken_profiles=self.broken_profiles,
+            place=self.place,
+            sole_session=self.sole_session,
+            served_pools=self.served_pools,
+        )
 
     def slot_weight(self, profile: str) -> int:
         """Return the number of slots that a profile's agent occupies."""
@@ -310,37 +208,3 @@ class WorkerContext:
             expects_isolation=self.rules.expects_isolation,
             uses_own_sandbox=has_own_sandbox and session.options.get("permissions") != "all",
         )
-
-    @property
-    def served_lanes(self) -> tuple[Lane, ...]:
-        """The lanes (queues for one pool and profile) that this worker currently serves.
-
-        A lane is left out if its profile has a pending or failed check, or has been left to healthy workers.
-        """
-        return self._list_lanes(Withdrawal.NONE)
-
-    def _list_lanes(self, *withdrawals: Withdrawal) -> tuple[Lane, ...]:
-        if self.served_pools is not None:
-            return self.served_pools.lanes
-        unserved = self.profile_checks.unserved
-        broken = self.broken_profiles
-        if not (unserved or broken.entries):
-            return self.lanes
-        checked = (lane for lane in self.lanes if lane.profile not in unserved)
-        return tuple(lane for lane in checked if broken.get_withdrawal(lane.profile) in withdrawals)
-
-    @property
-    def home_lanes(self) -> tuple[Lane, ...]:
-        """Host-specific lanes for sessions whose home is on this host."""
-        if self.place is None or self.use is WorkerUse.SPENT:
-            return ()
-        lanes = self._list_lanes(Withdrawal.NONE, Withdrawal.PORTABLE)
-        rules = ((lane, self.profile(lane.profile).home) for lane in lanes)
-        return tuple(
-            lane.with_host(self.place) for lane, each in rules if each is not None and each.mode != HomeMode.SHARED
-        )
-
-    @property
-    def all_lanes(self) -> tuple[Lane, ...]:
-        """All lanes from which this worker may claim."""
-        return (*self.served_lanes, *self.home_lanes) if self.takes_new_sessions else self.home_lanes

@@ -35,9 +35,9 @@ class DispatchLoop(ThreadComponent):
         self.stepping = False
         """Whether a task is currently running."""
 
-    def set_tasks(self, *tasks: DispatchTask) -> None:
-        """Set the tasks. Call this before `start`."""
-        self._tasks = tasks
+    def add_tasks(self, *tasks: DispatchTask) -> None:
+        """Add tasks after the earlier ones. Call this before `start`."""
+        self._tasks = (*self._tasks, *tasks)
 
     def wake(self) -> None:
         """Wake the loop to check for work."""

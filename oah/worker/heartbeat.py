@@ -39,7 +39,7 @@ def send_heartbeat(
     telemetry.gauge("oah_worker_slots_busy", slots.busy)
     telemetry.gauge("oah_worker_cordoned", int(cordoned))
     telemetry.gauge("oah_worker_parked", parked)
-    telemetry.gauge("oah_worker_holds_unsaved", int(context.use is WorkerUse.UNSAVED))
+    telemetry.gauge("oah_worker_holds_unsaved", int(context.serving.use is WorkerUse.UNSAVED))
     if context.protection is not None:
         telemetry.gauge("oah_worker_unisolated", int(context.protection.exposes_sessions))
     for lane in context.lanes:
@@ -57,7 +57,7 @@ def send_heartbeat(
         pid=context.pid,
         pool=names[0] if names else context.pool,
         pools=names,
-        profiles=tuple(dict.fromkeys(lane.profile for lane in context.served_lanes)),
+        profiles=tuple(dict.fromkeys(lane.profile for lane in context.serving.served_lanes)),
         state=state,
         slots=slots.size,
         busy=slots.busy,
@@ -94,11 +94,11 @@ def send_heartbeat(
         reserved=context.claim_rules.subagent_reserve,
         key_ids=tuple(sorted(context.key_ids())),
         suspects=suspects,
-        use=context.use,
+        use=context.serving.use,
         protection=context.protection,
     )
     # Sessions whose files are on this host keep waiting during a drain, since the worker is usually about to restart.
     leaving = state is WorkerState.STOPPING or (draining and bool(working or parked))
     returns = leaving and cordon is None  # an operator's cordon outlasts the restart
-    serves = context.home_lanes if returns or not (cordoned or draining) else ()
+    serves = context.serving.home_lanes if returns or not (cordoned or draining) else ()
     context.broker.heartbeat(report, ttl=max(context.rules.heartbeat * 3, context.rules.lease), serves=serves)

@@ -15,8 +15,11 @@ from oah.core.model.ids import SessionId
 from oah.core.policy.fleet import container_limits
 from oah.core.policy.fleet.container_limits import Limited, Supply
 from oah.ports.agent import TurnResult, TurnStatus
-from oah.ports.resources import AttemptMeter, Container
-from oah.worker.context import WorkerContext
+from oah.ports.clock import Clock
+from oah.ports.homes import Homes
+from oah.ports.resources import AttemptMeter, Container, ResourceMonitor
+from oah.ports.spare_directories import SpareDirectories
+from oah.ports.telemetry import Telemetry
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
 
@@ -33,9 +36,18 @@ class ContainerGuard:
     """Guards memory and processes. One thread calls it, and any thread may call `is_bystander`."""
 
     def __init__(
-        self, context: WorkerContext, container: Container, table: LeaseTable, warm_agents: WarmAgents
+        self,
+        container: Container,
+        table: LeaseTable,
+        warm_agents: WarmAgents,
+        *,
+        clock: Clock,
+        resources: ResourceMonitor,
+        telemetry: Telemetry,
     ) -> None:
-        self._context = context
+        self._clock = clock
+        self._resources = resources
+        self._telemetry = telemetry
         self._container = container
         self._table = table
         self._warm_agents = warm_agents
@@ -51,7 +63,7 @@ class ContainerGuard:
         """Run one pass, and return the delay before the next if it is not the usual one."""
         self._notice_kernel_kills()
         if self._killed_at:
-            alive = self._context.resources.loads()
+            alive = self._resources.loads()
             self._killed_at = {session_id: at for session_id, at in self._killed_at.items() if session_id in alive}
         if not len(self._table):
             return _IDLE_INTERVAL
@@ -69,7 +81,7 @@ class ContainerGuard:
         if result.status is not TurnStatus.FAILED or meter.violation is not None:
             return False
         self._notice_kernel_kills()
-        is_recent = self._context.clock.monotonic() - self._oom_kill_at < _KERNEL_KILL_SECONDS
+        is_recent = self._clock.monotonic() - self._oom_kill_at < _KERNEL_KILL_SECONDS
         if not (is_recent and container_limits.may_be_kernel_kill(result.error_code, result.exit_code)):
             return False
         was_largest = self._was_largest.get(meter)
@@ -82,40 +94,40 @@ class ContainerGuard:
             count = self._container.count_oom_kills()
             if count <= self._oom_kills:
                 return
-            self._context.telemetry.count("oah_worker_oom_kills_total", count - self._oom_kills)
+            self._telemetry.count("oah_worker_oom_kills_total", count - self._oom_kills)
             self._oom_kills = count
-            self._oom_kill_at = self._context.clock.monotonic()
-            meters = self._context.resources.meters().values()
+            self._oom_kill_at = self._clock.monotonic()
+            meters = self._resources.meters().values()
             # The killed process is gone, so only the peaks still show which session was the largest.
             largest = max(meters, key=lambda meter: meter.peak_memory_bytes, default=None)
             self._was_largest = WeakKeyDictionary({meter: meter is largest for meter in meters})
-            warn_active_runs(self._context, container_limits.KERNEL_KILL_WARNING)
+            warn_active_runs(self._resources, container_limits.KERNEL_KILL_WARNING)
 
     def _relieve(self, supply: Supply) -> None:
         if self._awaits_exit() or self._kill_idle_agents():
             return
-        loads = self._context.resources.measure()
+        loads = self._resources.measure()
         is_memory = supply.resource is Limited.MEMORY
         amounts = {session_id: load.memory_bytes if is_memory else load.threads for session_id, load in loads.items()}
         # A large session may have ended since the first reading. The next largest must not be stopped in its place.
         current = self._container.memory() if is_memory else self._container.processes()
         if current is not None and (chosen := container_limits.choose_session_to_stop(current, amounts)):
-            self._killed_at[chosen] = self._context.clock.monotonic()
-            _stop(self._context, chosen, current, amounts[chosen])
+            self._killed_at[chosen] = self._clock.monotonic()
+            _stop(self._resources, self._telemetry, chosen, current, amounts[chosen])
 
     def _awaits_exit(self) -> bool:
-        now = self._context.clock.monotonic()
+        now = self._clock.monotonic()
         return any(now - at < _EXIT_SECONDS for at in self._killed_at.values())
 
     def _kill_idle_agents(self) -> bool:
         """Kill the warm agents, and return whether this call killed any. The evictor then releases their sessions."""
-        alive = self._context.resources.loads().keys() - self._killed_at.keys()
+        alive = self._resources.loads().keys() - self._killed_at.keys()
         found = False
         for session_id in self._warm_agents.sessions():
             token = self._table.find_token(session_id)
             if session_id in alive and token is not None and self._table.unpark(session_id, token):
-                self._context.resources.kill(session_id)
-                self._killed_at[session_id] = self._context.clock.monotonic()
+                self._resources.kill(session_id)
+                self._killed_at[session_id] = self._clock.monotonic()
                 found = True
         return found
 
@@ -126,8 +138,19 @@ class DiskGuard:
     Growth counts instead of size, because stopping a session frees no space. `DiskEviction` frees idle directories.
     """
 
-    def __init__(self, context: WorkerContext, container: Container) -> None:
-        self._context = context
+    def __init__(
+        self,
+        container: Container,
+        *,
+        homes: Homes,
+        resources: ResourceMonitor,
+        spares: SpareDirectories | None,
+        telemetry: Telemetry,
+    ) -> None:
+        self._homes = homes
+        self._resources = resources
+        self._spares = spares
+        self._telemetry = telemetry
         self._container = container
         self._first_sizes: dict[str, int] = {}
         self._measure_below = math.inf
@@ -142,10 +165,10 @@ class DiskGuard:
             self._first_sizes = {}
             self._measure_below = math.inf
             return _IDLE_INTERVAL if supply is None or supply.free > 8 * supply.reserve else None
-        if self._context.spares is not None and self._context.spares.release_space(force=True):
+        if self._spares is not None and self._spares.release_space(force=True):
             return None
         if supply.free < _FULL_DISK_BYTES:
-            warn_active_runs(self._context, container_limits.DISK_FULL_WARNING)
+            warn_active_runs(self._resources, container_limits.DISK_FULL_WARNING)
         if supply.free < self._measure_below:  # Measuring reads every directory, so it waits for further growth.
             self._measure_below = 0
             self._stop_fastest(supply)
@@ -153,22 +176,21 @@ class DiskGuard:
         return None
 
     def _stop_fastest(self, supply: Supply) -> None:
-        context = self._context
-        sizes = {each: context.homes.disk_usage(SessionId(each)) for each in context.resources.loads()}
+        sizes = {each: self._homes.disk_usage(SessionId(each)) for each in self._resources.loads()}
         self._first_sizes = {each: min(size, self._first_sizes.get(each, size)) for each, size in sizes.items()}
         growth = {each: size - self._first_sizes[each] for each, size in sizes.items()}
         if chosen := container_limits.choose_session_to_stop(supply, growth):
             self._first_sizes = sizes
-            _stop(context, chosen, supply, sizes[chosen])
+            _stop(self._resources, self._telemetry, chosen, supply, sizes[chosen])
 
 
-def _stop(context: WorkerContext, session_id: str, supply: Supply, used: int) -> None:
-    context.resources.kill(session_id, container_limits.describe_stop(supply, used))
-    context.telemetry.count("oah_sessions_stopped_total", resource=supply.resource.value)
+def _stop(resources: ResourceMonitor, telemetry: Telemetry, session_id: str, supply: Supply, used: int) -> None:
+    resources.kill(session_id, container_limits.describe_stop(supply, used))
+    telemetry.count("oah_sessions_stopped_total", resource=supply.resource.value)
 
 
-def warn_active_runs(context: WorkerContext, text: str) -> None:
+def warn_active_runs(resources: ResourceMonitor, text: str) -> None:
     """Add a warning to the result of every attempt that the worker is running."""
-    for meter in context.resources.meters().values():
+    for meter in resources.meters().values():
         if text not in meter.warnings:
             meter.warnings.append(text)

@@ -17,14 +17,13 @@ from dataclasses import dataclass, field
 from oah.core.model.ids import SessionId
 from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.home import HomeRules
-from oah.core.policy.fleet.pressure import Resource
+from oah.core.policy.fleet.pressure import Resource, Usage
 from oah.errors import NotFound, Unavailable
 from oah.ports.clock import Clock
 from oah.ports.homes import Homes
 from oah.ports.spare_directories import SpareDirectories
 from oah.ports.store.protocol import Store
 from oah.ports.telemetry import Telemetry
-from oah.worker.context import WorkerContext
 
 log = logging.getLogger(__name__)
 _SIGNIFICANT_SHARE = 0.1
@@ -91,11 +90,13 @@ class DiskEviction:
         return self.homes.evict(session, rules, is_idle=is_idle)
 
 
-def must_free_directories(context: WorkerContext, session_id: SessionId) -> bool:
+def must_free_directories(
+    session_id: SessionId, *, homes: Homes, machine: Callable[[], Usage], free_disk_space: Callable[[], bool]
+) -> bool:
     """Return whether a nearly full disk needs this session's space more than the session needs a warm agent."""
-    if context.free_disk_space():
+    if free_disk_space():
         return False
-    usage = context.machine()
+    usage = machine()
     if usage.has_room_for_a_run(Resource.DISK):
         return False
-    return context.homes.disk_usage(session_id) > (usage.disk_free or 0) * _SIGNIFICANT_SHARE
+    return homes.disk_usage(session_id) > (usage.disk_free or 0) * _SIGNIFICANT_SHARE

@@ -5,15 +5,18 @@ from __future__ import annotations
 import math
 import threading
 from collections import defaultdict, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.resources import SessionLoad
 from oah.core.model.fleet.worker import WorkerReport
 from oah.core.policy.fleet import capacity
-from oah.core.policy.fleet.pressure import Usage
-from oah.worker.context import WorkerContext
+from oah.core.policy.fleet.pressure import PressureRules, Usage
+from oah.ports.clock import Clock
+from oah.ports.resources import ResourceMonitor
+from oah.worker.rules import ProfileRules, WorkerRules
 from oah.worker.state.assignments import Assignment
 
 SHORTAGE_SECONDS = 2.0
@@ -40,8 +43,24 @@ class _Sample:
 class MemoryForecast:
     """Thread-safe estimates of memory per profile, and of the memory left for new agents."""
 
-    def __init__(self, context: WorkerContext) -> None:
-        self._context = context
+    def __init__(
+        self,
+        *,
+        clock: Clock,
+        lanes: tuple[Lane, ...],
+        pool: str,
+        pressure: PressureRules,
+        profile: Callable[[str], ProfileRules],
+        resources: ResourceMonitor,
+        rules: WorkerRules,
+    ) -> None:
+        self._clock = clock
+        self._lanes = lanes
+        self._pool = pool
+        self._pressure = pressure
+        self._profile = profile
+        self._resources = resources
+        self._rules = rules
         self._lock = threading.Lock()
         self._peaks: defaultdict[str, deque[int]] = defaultdict(lambda: deque(maxlen=capacity.RECENT_PEAKS))
         self._sample: _Sample | None = None
@@ -51,9 +70,9 @@ class MemoryForecast:
 
     def inherit(self, reports: Sequence[WorkerReport]) -> None:
         """Start from the estimates of the other workers in the pool."""
-        peers = [each for each in reports if each.pool == self._context.pool]
+        peers = [each for each in reports if each.pool == self._pool]
         with self._lock:
-            for profile in (lane.profile for lane in self._context.lanes):
+            for profile in (lane.profile for lane in self._lanes):
                 self._peaks[profile].extend(
                     capacity.inherit_peaks(each.expected_memory.get(profile, 0) for each in peers)
                 )
@@ -66,18 +85,18 @@ class MemoryForecast:
 
     def update(self, usage: Usage, working: Sequence[Assignment]) -> None:
         """Take a new sample, given the machine's current usage and the runs in the slots."""
-        context, threshold = self._context, self._context.pressure.memory
+        threshold = self._pressure.memory
         if usage.memory is None or usage.memory_total is None or threshold <= 0:
             self._sample, self.plentiful = None, True
             return
-        expected = {lane.profile: self._estimate(lane.profile, working) for lane in context.lanes}
+        expected = {lane.profile: self._estimate(lane.profile, working) for lane in self._lanes}
         self._sample = sample = _Sample(
             headroom=int((threshold - usage.memory) * usage.memory_total),
             free=int((1 - usage.memory) * usage.memory_total),
-            loads=context.resources.loads(),
+            loads=self._resources.loads(),
             expected=expected,
         )
-        self.plentiful = sample.headroom >= 2 * context.rules.slots * max(expected.values(), default=0)
+        self.plentiful = sample.headroom >= 2 * self._rules.slots * max(expected.values(), default=0)
 
     @property
     def estimates(self) -> dict[str, int]:
@@ -92,7 +111,7 @@ class MemoryForecast:
 
     def read(self, working: Sequence[Assignment]) -> capacity.Memory | None:
         """Return the last sample, with reservations for the runs that are in the slots now."""
-        sample, now = self._sample, self._context.clock.boottime()
+        sample, now = self._sample, self._clock.boottime()
         if sample is None:
             return None
         agents = (
@@ -110,17 +129,17 @@ class MemoryForecast:
 
     def report_shortage(self) -> None:
         """Record that a ready run does not fit, and that no other worker can take it."""
-        self._short_at = self._context.clock.monotonic()
+        self._short_at = self._clock.monotonic()
 
     @property
     def short(self) -> bool:
         """Whether a ready run is waiting for this worker's memory."""
-        return self._context.clock.monotonic() - self._short_at < SHORTAGE_SECONDS
+        return self._clock.monotonic() - self._short_at < SHORTAGE_SECONDS
 
     def _estimate(self, profile: str, working: Sequence[Assignment]) -> int:
         meters = (each.meter for each in working if _profile(each) == profile)
         running = [meter.peak_memory_bytes for meter in meters if meter is not None and meter.peak_memory_bytes]
-        declared = self._context.profile(profile).memory_bytes
+        declared = self._profile(profile).memory_bytes
         with self._lock:
             return capacity.estimate_memory(declared, self._peaks[profile], running)
 

@@ -6,11 +6,14 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from oah.core.model.fleet.capacity import Crowding, Limit, Offer, Room
+from oah.core.model.ids import WorkerId
+from oah.core.policy.dispatch.claim_order import ClaimOrderRules
 from oah.core.policy.fleet import capacity
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
+from oah.worker.lane_selection import LaneSelection
+from oah.worker.rules import WorkerRules
 from oah.worker.state.waiting_runs import WaitingRuns
 
 
@@ -21,9 +24,21 @@ class RoomMeter:
     """
 
     def __init__(
-        self, context: WorkerContext, slots: Slots, *, waiting: WaitingRuns, shares: LaneShares, memory: MemoryForecast
+        self,
+        slots: Slots,
+        *,
+        claim_rules: ClaimOrderRules,
+        rules: WorkerRules,
+        serving: LaneSelection,
+        worker_id: WorkerId,
+        waiting: WaitingRuns,
+        shares: LaneShares,
+        memory: MemoryForecast,
     ) -> None:
-        self._context = context
+        self._claim_rules = claim_rules
+        self._rules = rules
+        self._serving = serving
+        self._worker_id = worker_id
         self._slots = slots
         self._waiting = waiting
         self._shares = shares
@@ -66,12 +81,12 @@ class RoomMeter:
 
     def build_offer(self, *, accepting: bool) -> Offer:
         """Build the offer that tells other workers this worker's load and room. It omits the subagents' slots."""
-        context, view = self._context, self._read_view()
-        rooms = self._compute_rooms(view) if accepting and context.takes_new_sessions else {}
-        unreserved = view.slots - view.used - context.claim_rules.subagent_reserve
+        view = self._read_view()
+        rooms = self._compute_rooms(view) if accepting and self._serving.takes_new_sessions else {}
+        unreserved = view.slots - view.used - self._claim_rules.subagent_reserve
         runs = {profile: min(room.runs, unreserved // self.weight(profile)) for profile, room in rooms.items()}
         return Offer(
-            worker_id=context.worker_id,
+            worker_id=self._worker_id,
             slots=view.slots,
             load=view.used + view.waiting,
             room={profile: count for profile, count in runs.items() if count > 0},
@@ -83,7 +98,7 @@ class RoomMeter:
         return self._shares.weight(profile)
 
     def _compute_rooms(self, view: capacity.CapacityView) -> dict[str, Room]:
-        profiles = (lane.profile for lane in self._context.served_lanes)
+        profiles = (lane.profile for lane in self._serving.served_lanes)
         rooms = {
             each: capacity.compute_room(view, weight=self.weight(each), expected_bytes=self.memory.expected_bytes(each))
             for each in profiles
@@ -93,7 +108,7 @@ class RoomMeter:
         return {each: room if each == large or not room.runs else Room(0, Limit.MEMORY) for each, room in rooms.items()}
 
     def _read_view(self) -> capacity.CapacityView:
-        rules, waiting = self._context.rules, self._waiting.load
+        rules, waiting = self._rules, self._waiting.load
         return capacity.CapacityView(
             slots=rules.slots,
             used=self._slots.used,

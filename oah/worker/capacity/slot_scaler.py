@@ -17,13 +17,18 @@ from datetime import timedelta
 from typing import Any, Protocol
 
 from oah.core.model.dispatch.lane import Lane
-from oah.core.policy.fleet.pressure import Pressure, Resource, Usage, evaluate_pressure
+from oah.core.policy.dispatch.claim_order import ClaimOrderRules
+from oah.core.policy.fleet.pressure import Pressure, PressureRules, Resource, Usage, evaluate_pressure
 from oah.core.policy.scaling.sizing import Decision, History, Signals, SizingRules, decide
 from oah.errors import LeaseError, Unavailable
+from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Clock
+from oah.ports.telemetry import Telemetry
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
+from oah.worker.lane_selection import LaneSelection
+from oah.worker.rules import WorkerRules
 from oah.worker.state.assignments import Assignment
 
 log = logging.getLogger(__name__)
@@ -47,8 +52,15 @@ class SlotScaler:
 
     def __init__(
         self,
-        context: WorkerContext,
         *,
+        broker: Broker,
+        claim_rules: ClaimOrderRules,
+        clock: Clock,
+        machine: Callable[[], Usage],
+        pressure: PressureRules,
+        rules: WorkerRules,
+        serving: LaneSelection,
+        telemetry: Telemetry,
         shares: LaneShares,
         memory: MemoryForecast,
         execute: Callable[[Assignment], None],
@@ -60,9 +72,14 @@ class SlotScaler:
         ready_warm_profiles: Callable[[], Sequence[str]],
         on_slots_opened: Callable[[], None],
     ) -> None:
-        self._context = context
+        self._broker = broker
+        self._clock = clock
+        self._machine = machine
+        self._pressure = pressure
+        self._rules = rules
+        self._serving = serving
+        self._telemetry = telemetry
         self._memory = memory
-        rules = context.rules
         self._shares = self.shares = shares
         self._slots = self.slots = Slots(
             rules.min_open_slots,
@@ -71,7 +88,7 @@ class SlotScaler:
             crashed=crashed,
             weigh=lambda assignment: self._shares.weight(assignment.started.session.lane.profile),
         )
-        self._reserve = context.claim_rules.subagent_reserve
+        self._reserve = claim_rules.subagent_reserve
         """Idle slots reserved for subagents."""
         self._last_used = [-rules.slot_idle.total_seconds()] * rules.slots
         self._polled_at = -WARM_POLL_INTERVAL_SECONDS
@@ -95,14 +112,14 @@ class SlotScaler:
 
     def __call__(self) -> None:
         """Update the pressure state and the slot count. Broker outages do not raise."""
-        now = self._context.clock.monotonic()
+        now = self._clock.monotonic()
         self._update_pressure(now)
         self._update_size(now)
 
     @property
     def may_open(self) -> bool:
         """Whether more slots may be opened."""
-        return self._slots.size < self._context.rules.slots and not self.pressure and self.is_accepting()
+        return self._slots.size < self._rules.slots and not self.pressure and self.is_accepting()
 
     @property
     def short_of_memory(self) -> bool:
@@ -111,7 +128,7 @@ class SlotScaler:
 
     def view(self) -> dict[str, Any]:
         """Return the status shown on the worker's `/pool` page."""
-        slots, rules = self._slots, self._context.rules
+        slots, rules = self._slots, self._rules
         return {
             "slots": slots.size,
             "slots_min": rules.min_open_slots,
@@ -128,12 +145,10 @@ class SlotScaler:
     # --- pressure ---
 
     def _update_pressure(self, now: float) -> None:
-        before, telemetry = self.pressure, self._context.telemetry
-        self.usage = self._context.machine()
+        before, telemetry = self.pressure, self._telemetry
+        self.usage = self._machine()
         self._memory.update(self.usage, self._slots.working)
-        self.pressure = evaluate_pressure(
-            self.usage, self._context.pressure, before, now=now, idle=not self._slots.busy
-        )
+        self.pressure = evaluate_pressure(self.usage, self._pressure, before, now=now, idle=not self._slots.busy)
         for resource in Resource:
             telemetry.gauge("oah_worker_pressure", int(resource in self.pressure.since), resource=str(resource))
             telemetry.gauge("oah_worker_usage", self.usage.get(resource) or 0.0, resource=str(resource))
@@ -148,7 +163,7 @@ class SlotScaler:
     # --- size ---
 
     def _update_size(self, now: float) -> None:
-        rules, slots = self._context.rules, self._slots
+        rules, slots = self._rules, self._slots
         elastic = rules.min_open_slots < rules.slots
         if not elastic and not self._shares.mixed:
             return
@@ -164,7 +179,7 @@ class SlotScaler:
 
     def _read_local_demand(self) -> tuple[Sequence[str], Sequence[str]]:
         """Return the profiles of work tied to this worker: resumable runs, and queued runs of warm agents."""
-        resumes, now = self.resumable_profiles(), self._context.clock.monotonic()
+        resumes, now = self.resumable_profiles(), self._clock.monotonic()
         if not self.may_open or now < self._polled_at + WARM_POLL_INTERVAL_SECONDS:
             return resumes, ()
         self._polled_at = now
@@ -199,7 +214,7 @@ class SlotScaler:
         The minimum is the recent peak usage, which is the only damping. Pressure prevents growth, and a cordon limits
         growth to the needs of existing runs. Only run counts open slots; wait times do not.
         """
-        rules, idle = self._context.rules, self._context.rules.slot_idle.total_seconds()
+        rules, idle = self._rules, self._rules.slot_idle.total_seconds()
         used = self._slots.peak()
         for slot in range(min(used, rules.slots)):
             self._last_used[slot] = now
@@ -221,11 +236,11 @@ class SlotScaler:
         for slot in range(size, decision.desired):
             self._last_used[slot] = now  # treat new slots as just used
         self._slots.resize(decision.desired)
-        self._context.telemetry.count("oah_worker_slots_changes_total", direction="up" if grows else "down")
+        self._telemetry.count("oah_worker_slots_changes_total", direction="up" if grows else "down")
         log.info("slots %d → %d (%s)", size, decision.desired, decision.reason)
         self._recent.append(
             {
-                "at": self._context.clock.now().isoformat(),
+                "at": self._clock.now().isoformat(),
                 "from": size,
                 "to": decision.desired,
                 "reason": str(decision.reason),
@@ -238,10 +253,10 @@ class SlotScaler:
 
     def _count_ready(self) -> tuple[Mapping[Lane, int], bool]:
         """Return claimable session counts by lane, and whether Redis could be read."""
-        lanes = set(self._context.all_lanes)
+        lanes = set(self._serving.all_lanes)
         ready: Counter[Lane] = Counter()
         try:
-            stats = self._context.broker.queue_stats()
+            stats = self._broker.queue_stats()
         except (Unavailable, LeaseError) as error:
             log.debug("cannot query ready sessions: %s", error)
             return ready, False

@@ -17,9 +17,13 @@ from oah.core.model.storage.home import HomeMode
 from oah.core.policy.storage import spare_directories as policy
 from oah.core.policy.storage.spare_directories import SpareKey
 from oah.errors import AgentError, Unavailable
+from oah.ports.clock import Clock
 from oah.ports.homes import PreparedHome
 from oah.ports.spare_directories import Abandoned, Claim, SpareDirectories
-from oah.worker.context import WorkerContext
+from oah.ports.store.protocol import Store
+from oah.ports.telemetry import Telemetry
+from oah.worker.lane_selection import LaneSelection
+from oah.worker.sole_session import SoleSession
 from oah.worker.state.assignments import Assignment
 
 log = logging.getLogger(__name__)
@@ -37,21 +41,32 @@ class SpareKeeper:
 
     def __init__(
         self,
-        context: WorkerContext,
         spares: SpareDirectories,
         *,
+        clock: Clock,
+        keeps_spares: bool,
+        pool: str,
+        serving: LaneSelection,
+        sole_session: SoleSession | None,
+        store: Store,
+        telemetry: Telemetry,
         working: Callable[[], Sequence[Assignment]],
         is_under_pressure: Callable[[], bool],
         is_leaving: Callable[[], bool],
         wake: Callable[[], None],
     ) -> None:
-        self._context = context
+        self._clock = clock
+        self._keeps_spares = keeps_spares
+        self._pool = pool
+        self._serving = serving
+        self._store = store
+        self._telemetry = telemetry
         self._spares = spares
         self._working = working
         self._is_under_pressure = is_under_pressure
         self._is_leaving = is_leaving
         self._wake = wake
-        self._is_single_use = context.sole_session is not None
+        self._is_single_use = sole_session is not None
         self._pass_lock = threading.Lock()
         self._lock = threading.Lock()
         self._used_at: dict[SpareKey, float] = {}
@@ -61,7 +76,7 @@ class SpareKeeper:
         """Delete the spares that are no longer wanted, and build the missing ones."""
         with self._pass_lock:
             try:
-                if self._context.takes_new_sessions:  # A pod's session decides about the rest.
+                if self._serving.takes_new_sessions:  # A pod's session decides about the rest.
                     self._run_pass()
             except Abandoned:
                 pass
@@ -69,7 +84,7 @@ class SpareKeeper:
                 log.debug("cannot choose a spare directory: %s", error)
             except Exception:
                 log.exception("cannot maintain the spare directories")
-                self._context.telemetry.count("oah_spare_builds_total", outcome="failed")
+                self._telemetry.count("oah_spare_builds_total", outcome="failed")
 
     def admit(self, session: Session) -> None:
         """On a single-use worker, delete the spare directory unless this session may use it.
@@ -112,7 +127,7 @@ class SpareKeeper:
             self.require_gone()
             if shares and read_mark(session) is None:  # A change visits each repository once.
                 with self._lock:
-                    self._used_at[key] = self._context.clock.monotonic()
+                    self._used_at[key] = self._clock.monotonic()
             self._wake()
 
     def _clear_pod(self, kept: Sequence[SpareKey]) -> None:
@@ -126,8 +141,8 @@ class SpareKeeper:
                 raise AgentError(message, code="home_unavailable", hint="the worker's log has the cause")
 
     def _run_pass(self) -> None:
-        started_at = self._context.clock.monotonic()
-        wanted = self._choose() if self._context.keeps_spares and not self._is_leaving() else []
+        started_at = self._clock.monotonic()
+        wanted = self._choose() if self._keeps_spares and not self._is_leaving() else []
         self._spares.keep_only(wanted)
         for key in wanted:
             self._proceed()
@@ -135,10 +150,9 @@ class SpareKeeper:
                 self._give_up(key, since=started_at)
 
     def _choose(self) -> list[SpareKey]:
-        context = self._context
-        now = context.clock.monotonic()
+        now = self._clock.monotonic()
         if self._is_single_use:
-            served = context.store.repositories.list_served(context.pool) if now >= self._retry_at else []
+            served = self._store.repositories.list_served(self._pool) if now >= self._retry_at else []
             return policy.choose_most_served(served)
         with self._lock:
             recent = policy.choose_recent(self._used_at, now=now)
@@ -150,7 +164,7 @@ class SpareKeeper:
 
         A single-use worker has no next session, so it tries again after a delay.
         """
-        self._retry_at = self._context.clock.monotonic() + _POD_RETRY_SECONDS
+        self._retry_at = self._clock.monotonic() + _POD_RETRY_SECONDS
         with self._lock:
             if self._used_at.get(key, since) < since:
                 del self._used_at[key]
@@ -161,7 +175,7 @@ class SpareKeeper:
         Raises Abandoned if the worker is leaving or takes no new sessions.
         """
         while True:
-            if self._is_leaving() or not self._context.takes_new_sessions:
+            if self._is_leaving() or not self._serving.takes_new_sessions:
                 raise Abandoned
             if not self._is_under_pressure() and all(each.phase in _QUIET_PHASES for each in self._working()):
                 return

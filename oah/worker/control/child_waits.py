@@ -12,10 +12,10 @@ from collections.abc import Callable
 
 from oah.core.model.ids import SessionId
 from oah.errors import LeaseError, Unavailable
-from oah.ports.broker.protocol import FreeRequest, TargetPlacement
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.broker.protocol import Broker, FreeRequest, TargetPlacement
 from oah.ports.store.fleet.commands import WorkerCommand
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
@@ -26,14 +26,16 @@ class ChildWaitHandler:
 
     def __init__(
         self,
-        context: WorkerContext,
         table: LeaseTable,
         slots: Slots,
         waiting: WaitingRuns,
         *,
+        broker: Broker,
+        epochs: EpochSource,
         freed: Callable[[], None],
     ) -> None:
-        self._context = context
+        self._broker = broker
+        self._epochs = epochs
         self._table = table
         self._slots = slots
         self._waiting = waiting
@@ -76,9 +78,9 @@ class ChildWaitHandler:
             self._pending_parks = {free.session_id: free for free in park_requests}
         if not park_requests:
             return
-        epochs = self._context.epochs
+        epochs = self._epochs
         try:
-            self._context.broker.free(epochs.current(), park_requests)
+            self._broker.free(epochs.current(), park_requests)
         except LeaseError as error:
             epochs.refresh()
             raise Unavailable(f"cannot park the session; will retry: {error.message}") from error

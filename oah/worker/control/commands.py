@@ -7,15 +7,17 @@ import threading
 from collections.abc import Callable
 
 from oah.core.model.fleet.drain import parse_drain_options
+from oah.core.model.ids import WorkerId
 from oah.errors import Unavailable
+from oah.ports.resources import ResourceMonitor
 from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
+from oah.ports.store.protocol import Store
 from oah.worker.capacity.container_guard import warn_active_runs
-from oah.worker.context import WorkerContext
 from oah.worker.control.cordons import CordonState
 from oah.worker.control.drain import DrainController
 from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.control.run_commands import RunCommandHandler
-from oah.worker.dispatch.claimer import Claimer
+from oah.worker.state.lifecycle import Intake
 
 log = logging.getLogger(__name__)
 
@@ -28,18 +30,22 @@ class CommandHandler:
 
     def __init__(
         self,
-        context: WorkerContext,
-        claimer: Claimer,
+        intake: Intake,
         cordons: CordonState,
         drains: DrainController,
         run_commands: RunCommandHandler,
         *,
+        resources: ResourceMonitor,
+        store: Store,
+        worker_id: WorkerId,
         rollout: RolloutMembership,
         on_uncordon: Callable[[], None],
         stopping: Callable[[], bool],
     ) -> None:
-        self._context = context
-        self._claimer = claimer
+        self._resources = resources
+        self._store = store
+        self._worker_id = worker_id
+        self._intake = intake
         self._cordons = cordons
         self._drains = drains
         self._run_commands = run_commands
@@ -52,7 +58,7 @@ class CommandHandler:
         """Execute all pending commands. Each is read only once, so `Unavailable` is raised after the whole batch."""
         failed: Unavailable | None = None
         with self._lock:
-            for command in self._context.store.commands.take_commands(self._context.worker_id):
+            for command in self._store.commands.take_commands(self._worker_id):
                 log.info("%s by %s", command.kind, command.by)
                 try:
                     self._execute(command)
@@ -72,7 +78,7 @@ class CommandHandler:
                 # Also cancel any drain, so that newly claimed runs are not released.
                 self._drains.end()
                 if not self._stopping():  # shutdown controls this flag itself
-                    self._claimer.stopped = False
+                    self._intake.stopped = False
                 self._on_uncordon()
                 self._cordons.end()
             case CommandKind.DRAIN:
@@ -81,7 +87,7 @@ class CommandHandler:
             case CommandKind.ROLLOUT:
                 self._rollout.begin()
             case CommandKind.WARN:
-                warn_active_runs(self._context, str(command.data["text"]))
+                warn_active_runs(self._resources, str(command.data["text"]))
             case (
                 CommandKind.KILL
                 | CommandKind.CLOSE

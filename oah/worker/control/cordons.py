@@ -11,8 +11,9 @@ import threading
 from collections.abc import Callable
 
 from oah.core.model.fleet.cordon import Cordon
+from oah.ports.clock import Clock
 from oah.ports.store.fleet.commands import PERSISTENT_CORDON_KEY, WorkerCommand
-from oah.worker.context import WorkerContext
+from oah.ports.store.protocol import Store
 
 log = logging.getLogger(__name__)
 
@@ -23,8 +24,11 @@ POLL_INTERVAL_SECONDS = 60.0
 class CordonState:
     """Thread-safe cordon state, called on every heartbeat. `on_change` receives each new state."""
 
-    def __init__(self, context: WorkerContext, *, on_change: Callable[..., None]) -> None:
-        self._context = context
+    def __init__(self, *, clock: Clock, host: str, name: str, store: Store, on_change: Callable[..., None]) -> None:
+        self._clock = clock
+        self._host = host
+        self._name = name
+        self._store = store
         self._on_change = on_change
         self._lock = threading.Lock()
         self._transient = False
@@ -75,11 +79,9 @@ class CordonState:
     def __call__(self) -> None:
         """Reload the stored cordon if a poll is due. On `Unavailable`, the state is unchanged."""
         with self._poll_lock:
-            now, version = self._context.clock.monotonic(), self._version
+            now, version = self._clock.monotonic(), self._version
             if not self._prepared or now >= self._next_poll_at:
-                self._update_stored(
-                    self._context.store.cordons.get_cordon(self._context.host, self._context.name), now, version
-                )
+                self._update_stored(self._store.cordons.get_cordon(self._host, self._name), now, version)
 
     def _update_stored(self, kept: Cordon | None, now: float, version: int) -> None:
         with self._lock:

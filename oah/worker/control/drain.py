@@ -12,8 +12,10 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 
 from oah.core.model.fleet.drain import AtDeadline, DrainOptions
-from oah.worker.context import WorkerContext
+from oah.ports.clock import Clock
+from oah.worker.rules import WorkerRules
 from oah.worker.state.assignments import Assignment, Drain
+from oah.worker.state.lifecycle import Lifecycle
 
 log = logging.getLogger(__name__)
 
@@ -23,22 +25,27 @@ class DrainController:
 
     def __init__(
         self,
-        context: WorkerContext,
         *,
+        clock: Clock,
+        on_drain: Callable[[], None],
+        rules: WorkerRules,
+        lifecycle: Lifecycle,
         working: Callable[[], Sequence[Assignment]],
         empty: Callable[[], bool],
         stop_claims: Callable[[], None],
         end_parked: Callable[[], None],
         end_waiting: Callable[[AtDeadline | None], None],
     ) -> None:
-        self._context = context
+        self._clock = clock
+        self._on_drain = on_drain
+        self._rules = rules
         self._working = working
         self._empty = empty
         self._stop_claims = stop_claims
         self._end_parked = end_parked
         self._end_waiting = end_waiting
         self._lock = threading.Lock()
-        self._request: DrainOptions | None = None
+        self._lifecycle = lifecycle
         self._started_at = 0.0
         self._completed = False
         """Whether the drain's completion has been reported."""
@@ -48,7 +55,7 @@ class DrainController:
     @property
     def active(self) -> bool:
         """Whether a drain is in effect."""
-        return self._request is not None
+        return self._lifecycle.drain is not None
 
     @property
     def deadline_action(self) -> AtDeadline | None:
@@ -57,7 +64,7 @@ class DrainController:
         If None, attempts are released. A run that waits for an answer goes to the recovery policy instead if its
         strategy is `fail` or its tool may have acted.
         """
-        request, default_action = self._request, self._context.rules.drain_then
+        request, default_action = self._lifecycle.drain, self._rules.drain_then
         action = None if request is None else request.then
         if action is None and default_action is AtDeadline.FAIL:
             return default_action
@@ -66,50 +73,50 @@ class DrainController:
     @property
     def named_action(self) -> AtDeadline | None:
         """The action for unfinished runs that the drain or the worker's settings name, unless it is the default."""
-        request, default_action = self._request, self._context.rules.drain_then
+        request, default_action = self._lifecycle.drain, self._rules.drain_then
         action = None if request is None else request.then
         return action or (None if default_action is AtDeadline.REQUEUE else default_action)
 
     @property
     def requeues_on_signal(self) -> bool:
         """Whether a shutdown would requeue the runs that outlast its grace period."""
-        return self._context.rules.drain_then is AtDeadline.REQUEUE and self.deadline_action is not AtDeadline.FAIL
+        return self._rules.drain_then is AtDeadline.REQUEUE and self.deadline_action is not AtDeadline.FAIL
 
     def _waits_indefinitely(self, order: DrainOptions) -> bool:
-        return (self._context.rules.drain_then if order.then is None else order.then) is AtDeadline.WAIT
+        return (self._rules.drain_then if order.then is None else order.then) is AtDeadline.WAIT
 
     def begin(self, order: DrainOptions) -> None:
         """Start a drain, replacing any earlier one. Its deadline counts from now."""
         with self._lock:
-            self._request, self._started_at = order, self._context.clock.monotonic()
+            self._lifecycle.drain, self._started_at = order, self._clock.monotonic()
             self._completed = self._overdue_logged = False
 
     def end(self) -> None:
         """Cancel the drain."""
         with self._lock:
-            self._request = None
+            self._lifecycle.drain = None
 
     @property
     def expired(self) -> bool:
         """Whether the deadline has passed and the remaining runs must be stopped."""
         with self._lock:
-            return self._request is not None and self._is_expired(self._request)
+            return self._lifecycle.drain is not None and self._is_expired(self._lifecycle.drain)
 
     def _is_expired(self, order: DrainOptions) -> bool:
         return not self._waits_indefinitely(order) and self._is_late(order)
 
     def _is_late(self, order: DrainOptions) -> bool:
-        deadline = self._context.rules.drain_grace if order.deadline is None else order.deadline
-        return self._context.clock.monotonic() - self._started_at >= deadline.total_seconds()
+        deadline = self._rules.drain_grace if order.deadline is None else order.deadline
+        return self._clock.monotonic() - self._started_at >= deadline.total_seconds()
 
     def __call__(self) -> None:
         """Close warm agents, then check for completion or the deadline."""
-        request = self._request
+        request = self._lifecycle.drain
         if request is None:
             return
         self._end_parked()  # repeat even after completion, in case a store has recovered
         with self._lock:  # the drain may have been cancelled while agents were closing
-            if self._request is request and not self._completed:
+            if self._lifecycle.drain is request and not self._completed:
                 self._advance(request)
 
     def _advance(self, order: DrainOptions) -> None:
@@ -118,7 +125,7 @@ class DrainController:
             self._completed = True
             log.info("drained")
             if not order.stay:
-                self._context.on_drain()
+                self._on_drain()
         elif self._is_expired(order):
             self._stop_claims()
             interrupt_assignments(self._working(), self.deadline_action)

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from oah.worker.context import WorkerContext
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import Store
+from oah.services.recovery.recover import RecoverOwners
 from oah.worker.state.assignments import Drain
 from oah.worker.state.waiting_runs import WaitingRuns
 
@@ -23,21 +25,31 @@ class OpenQuestions:
     `may_release` returns whether the drain's action for unfinished runs is to requeue them.
     """
 
-    def __init__(self, context: WorkerContext, waiting: WaitingRuns, *, may_release: Callable[[], bool]) -> None:
-        self._context = context
+    def __init__(
+        self,
+        waiting: WaitingRuns,
+        *,
+        clock: Clock,
+        recover: RecoverOwners,
+        store: Store,
+        may_release: Callable[[], bool],
+    ) -> None:
+        self._clock = clock
+        self._recover = recover
+        self._store = store
         self._waiting = waiting
         self._may_release = may_release
         self._stopping_since: float | None = None
 
     def begin_shutdown(self) -> None:
         """Start the *answer window*: the short time in a shutdown during which open questions can still be answered."""
-        self._stopping_since = self._context.clock.monotonic()
+        self._stopping_since = self._clock.monotonic()
 
     def __call__(self) -> None:
         """End the runs whose answer window has passed. The loop retries on `Unavailable`."""
         if self._stopping_since is None or not self._may_release():
             return
-        asked_by = self._context.clock.monotonic() - ANSWER_WINDOW_SECONDS
+        asked_by = self._clock.monotonic() - ANSWER_WINDOW_SECONDS
         due = {
             assignment.fence.session_id: (assignment, turn.number)
             for assignment in self._waiting.all()
@@ -48,10 +60,10 @@ class OpenQuestions:
         }
         if not due:
             return
-        for owner in self._context.store.owners.get_owners(list(due)):
+        for owner in self._store.owners.get_owners(list(due)):
             assignment, number = due[owner.session_id]
-            if self._context.recover.fails_lost_runs(owner):
+            if self._recover.fails_lost_runs(owner):
                 continue  # The run can only fail, so it keeps the whole grace period to get its answer.
-            if self._context.store.questions.withdraw_question(assignment.fence, number):
+            if self._store.questions.withdraw_question(assignment.fence, number):
                 assignment.stop(Drain())
                 self._waiting.end(assignment)

@@ -13,12 +13,15 @@ from oah.core.model.runs.run import ReadyClass, RunStatus
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.scaling import pod_life
 from oah.errors import NotFound
-from oah.ports.broker.protocol import BindRequest
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.broker.protocol import BindRequest, Broker
+from oah.ports.clock import Clock
+from oah.ports.homes import Homes
 from oah.ports.store.access.audit import AuditFilter
-from oah.ports.store.protocol import RunFence
+from oah.ports.store.protocol import RunFence, Store
 from oah.ports.store.types import RunFilter
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
+from oah.worker.rules import ProfileRules, WorkerRules
 from oah.worker.sole_session import SoleSession
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.unsaved_files import UnsavedFiles
@@ -44,17 +47,31 @@ class Retirement:
 
     def __init__(
         self,
-        context: WorkerContext,
         sole: SoleSession,
         table: LeaseTable,
         slots: Slots,
         *,
+        broker: Broker,
+        clock: Clock,
+        epochs: EpochSource,
+        homes: Homes,
+        place: str | None,
+        profile: Callable[[str], ProfileRules],
+        rules: WorkerRules,
+        store: Store,
         unsaved: UnsavedFiles,
         is_leaving: Callable[[], bool],
         is_accepting: Callable[[], bool],
         on_change: Callable[[], None],
     ) -> None:
-        self._context = context
+        self._broker = broker
+        self._clock = clock
+        self._epochs = epochs
+        self._homes = homes
+        self._place = place
+        self._profile = profile
+        self._rules = rules
+        self._store = store
         self._sole = sole
         self._table = table
         self._slots = slots
@@ -63,7 +80,7 @@ class Retirement:
         self._is_accepting = is_accepting
         self._on_change = on_change
         self._announced = sole.use
-        self._active_at = context.clock.monotonic()
+        self._active_at = clock.monotonic()
         self._ready_since: float | None = None
         self._closing: _Closing | None = None
         self._recorded: set[RunFence | None] = set()
@@ -71,7 +88,7 @@ class Retirement:
 
     def record_activity(self) -> None:
         """Restart the timer that measures how long the worker's session has been idle."""
-        self._active_at = self._context.clock.monotonic()
+        self._active_at = self._clock.monotonic()
 
     def resume_after_restart(self) -> None:
         """Tie the session to this disk before a fresh worker starts its recovered run. Raises Unavailable."""
@@ -128,14 +145,13 @@ class Retirement:
         filters = (
             RunFilter(parent_run_id=each.fence.run_id, status=_UNFINISHED, limit=1) for each in self._slots.working
         )
-        return any(self._context.store.runs.list_runs(where).items for where in filters)
+        return any(self._store.runs.list_runs(where).items for where in filters)
 
     def _observe_idle(self, session_id: SessionId) -> pod_life.Idle:
-        context = self._context
         session, disk = self._read_disk(session_id, self._sole.attempt)
-        overview = context.store.sessions.get_overviews([session_id]).get(session_id)
-        queued = context.store.queues.get_queued_sessions([session_id], context.epochs.current())
-        now = context.clock.monotonic()
+        overview = self._store.sessions.get_overviews([session_id]).get(session_id)
+        queued = self._store.queues.get_queued_sessions([session_id], self._epochs.current())
+        now = self._clock.monotonic()
         if not any(each.ready_class is not None and not each.holds for each in queued):
             self._ready_since = None
         elif self._ready_since is None:
@@ -146,7 +162,7 @@ class Retirement:
         return pod_life.Idle(
             disk=disk,
             has_left=session.state is SessionState.CLOSED or has_active_run,
-            has_idled_out=self._is_leaving() or now - self._active_at >= context.rules.warm_idle.total_seconds(),
+            has_idled_out=self._is_leaving() or now - self._active_at >= self._rules.warm_idle.total_seconds(),
             ready_for=None if self._ready_since is None else timedelta(seconds=now - self._ready_since),
             is_accepting=self._is_accepting(),
             released_for=timedelta(seconds=now - closing.seen_at) if closing and closing.is_released else None,
@@ -159,9 +175,9 @@ class Retirement:
             self._closing = None
         elif self._closing is None or self._closing.closed_at != session.closed_at:
             where = AuditFilter(subject=session.id, action="session.")
-            entries = self._context.store.audit_log.list_audit_entries(where).items
+            entries = self._store.audit_log.list_audit_entries(where).items
             history = [(each.action, each.actor) for each in entries]
-            self._closing = _Closing(session.closed_at, self._context.clock.monotonic(), pod_life.is_released(history))
+            self._closing = _Closing(session.closed_at, self._clock.monotonic(), pod_life.is_released(history))
         return self._closing
 
     def _read_disk(self, session_id: SessionId, attempt: RunFence | None) -> tuple[Session, pod_life.Disk]:
@@ -169,16 +185,15 @@ class Retirement:
 
         The attempt's outcome is read first, so that the session has the snapshot that was recorded with it.
         """
-        context = self._context
         if attempt not in self._recorded and self._has_ended_in_order(attempt):
             self._recorded.add(attempt)
-        session = context.store.sessions.get_session(session_id, None)
-        rules = context.profile(session.lane.profile).home
+        session = self._store.sessions.get_session(session_id, None)
+        rules = self._profile(session.lane.profile).home
         is_interrupted = (
-            attempt not in self._recorded and rules is not None and context.homes.has_directories(session, rules)
+            attempt not in self._recorded and rules is not None and self._homes.has_directories(session, rules)
         )
         home = pod_life.locate(session.home, self._sole.arrival) if is_interrupted else session.home
-        disk = pod_life.classify_disk(home, context.place, is_interrupted=is_interrupted)
+        disk = pod_life.classify_disk(home, self._place, is_interrupted=is_interrupted)
         if disk is pod_life.Disk.UNSAVED:
             self._recorded.add(attempt)
         return session, disk
@@ -186,7 +201,7 @@ class Retirement:
     def _has_ended_in_order(self, attempt: RunFence | None) -> bool:
         if attempt is None:
             return False
-        attempts = self._context.store.runs.list_attempts(attempt.run_id)
+        attempts = self._store.runs.list_attempts(attempt.run_id)
         return any(each.attempt == attempt.attempt and each.outcome not in _WITHOUT_SNAPSHOT for each in attempts)
 
     # --- actions ---
@@ -214,21 +229,20 @@ class Retirement:
         home = pod_life.locate(session.home, self._sole.arrival)
         if home is None or disk is not pod_life.Disk.AHEAD:
             return
-        if self._context.store.conversations.replace_idle_home(session_id, session.home, pod_life.mark_unsaved(home)):
+        if self._store.conversations.replace_idle_home(session_id, session.home, pod_life.mark_unsaved(home)):
             self._recorded.add(attempt)
 
     def _take(self, session_id: SessionId) -> None:
-        context = self._context
-        if context.place is not None:
-            request = BindRequest(session_id, None, ReadyClass.BACKGROUND, context.place, context.rules.affinity)
-            context.broker.bind(context.epochs.current(), [request])
+        if self._place is not None:
+            request = BindRequest(session_id, None, ReadyClass.BACKGROUND, self._place, self._rules.affinity)
+            self._broker.bind(self._epochs.current(), [request])
 
     def _end_preference(self, session_id: SessionId) -> None:
         """Keep the session's next run from waiting for this worker."""
-        store = self._context.store
+        store = self._store
         try:
             home = store.sessions.get_session(session_id, None).home
         except NotFound:
             return
-        if home is not None and home.place == self._context.place:
+        if home is not None and home.place == self._place:
             store.conversations.end_preferences([session_id])

@@ -10,16 +10,30 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 
+from oah.core.model.ids import WorkerId
 from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.fleet.rollout import RELEASED_RUN_WAIT, awaits_restart
-from oah.worker.context import WorkerContext
+from oah.ports.broker.protocol import Broker
+from oah.ports.store.protocol import Store
+from oah.worker.lane_selection import LaneSelection
 
 
 class RolloutMembership:
     """Thread-safe state, refreshed on every heartbeat. `on_change` receives whether to claim released runs."""
 
-    def __init__(self, context: WorkerContext, *, on_change: Callable[..., None]) -> None:
-        self._context = context
+    def __init__(
+        self,
+        *,
+        broker: Broker,
+        serving: LaneSelection,
+        store: Store,
+        worker_id: WorkerId,
+        on_change: Callable[..., None],
+    ) -> None:
+        self._broker = broker
+        self._serving = serving
+        self._store = store
+        self._worker_id = worker_id
         self._on_change = on_change
         self._lock = threading.Lock()
         self._announcements = 0
@@ -38,18 +52,18 @@ class RolloutMembership:
         """Check whether the rollout has ended or released runs are overdue. Raises `Unavailable`."""
         if not self.is_member:
             return
-        context, announcements = self._context, self._announcements
-        is_member = any(awaits_restart(each, context.worker_id) for each in context.store.rollouts.list_open_rollouts())
+        announcements = self._announcements
+        is_member = any(awaits_restart(each, self._worker_id) for each in self._store.rollouts.list_open_rollouts())
         takes_released = not is_member or self._has_overdue_runs()
         with self._lock:
             if announcements == self._announcements:
                 self._update(is_member=is_member, takes_released=takes_released)
 
     def _has_overdue_runs(self) -> bool:
-        lanes = self._context.all_lanes
+        lanes = self._serving.all_lanes
         return any(
             depth.oldest is not None and depth.oldest >= RELEASED_RUN_WAIT
-            for depth in self._context.broker.queue_stats().ready
+            for depth in self._broker.queue_stats().ready
             if depth.ready_class is ReadyClass.RESUME and depth.lane in lanes
         )
 

@@ -6,13 +6,14 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 
 from oah.core.model.ids import ClaimToken, SessionId
+from oah.ports.clock import Clock
 from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
-from oah.ports.store.protocol import RunTransitionResult
+from oah.ports.store.protocol import RunTransitionResult, Store
 from oah.runtime.threads import start_thread
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
 from oah.worker.control.steering import SteeringHandler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
+from oah.worker.rules import ProfileRules
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 
@@ -22,11 +23,13 @@ class RunCommandHandler:
 
     def __init__(
         self,
-        context: WorkerContext,
         table: LeaseTable,
         slots: Slots,
         evictor: WarmAgentEvictor,
         *,
+        clock: Clock,
+        profile: Callable[[str], ProfileRules],
+        store: Store,
         waiting: Callable[[], list[Assignment]],
         lend: Callable[[WorkerCommand], None],
         on_events: Callable[[Sequence[tuple[SessionId, int]]], None],
@@ -34,7 +37,7 @@ class RunCommandHandler:
         self._table = table
         self._slots = slots
         self._evictor = evictor
-        self.steering = SteeringHandler(context, table, slots, on_events=on_events)
+        self.steering = SteeringHandler(table, slots, on_events=on_events, clock=clock, profile=profile, store=store)
         self.waiting = waiting
         """Returns the runs that are waiting without a slot."""
         self.lend = lend

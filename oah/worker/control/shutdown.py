@@ -15,11 +15,16 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 
 from oah.core.model.fleet.drain import AtDeadline
+from oah.core.model.ids import WorkerId
 from oah.errors import OahError
+from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import Store
+from oah.ports.terminal import AgentHost
 from oah.runtime.component import Component
 from oah.runtime.threads import start_thread
+from oah.services.recovery.recover import RecoverOwners
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
 from oah.worker.control.drain import DrainController, interrupt_assignments
 from oah.worker.control.open_questions import OpenQuestions
 from oah.worker.dispatch.claimer import Claimer
@@ -27,7 +32,10 @@ from oah.worker.dispatch.settler import Settler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.leases.renewal import HealthMonitor
+from oah.worker.rules import WorkerRules
+from oah.worker.sole_session import SoleSession
 from oah.worker.state.assignments import Drain
+from oah.worker.state.lifecycle import Lifecycle
 from oah.worker.state.waiting_runs import WaitingRuns
 from oah.worker.state.warm_agents import WarmAgents
 from oah.worker.unsaved_files import UnsavedFiles
@@ -59,13 +67,12 @@ KILL_TIMEOUT_SECONDS = 30.0
 class WorkerShutdown:
     """Runs the shutdown sequence on the main thread, reporting progress to the health monitor.
 
-    Waiting for slots ends early if `crashed` returns true. `grace` returns the current grace period, which a second
+    Waiting for slots ends early after a crash. `grace` returns the current grace period, which a second
     signal shortens.
     """
 
     def __init__(
         self,
-        context: WorkerContext,
         health: HealthMonitor,
         claimer: Claimer,
         settler: Settler,
@@ -75,11 +82,24 @@ class WorkerShutdown:
         evictor: WarmAgentEvictor,
         hooks: HookRunner,
         *,
+        agent_host: AgentHost,
+        clock: Clock,
+        on_drain: Callable[[], None],
+        recover: RecoverOwners,
+        rules: WorkerRules,
+        sole_session: SoleSession | None,
+        store: Store,
+        witness_broker: Broker,
+        worker_id: WorkerId,
         unsaved: UnsavedFiles,
-        crashed: Callable[[], bool],
+        lifecycle: Lifecycle,
         grace: Callable[[], timedelta],
     ) -> None:
-        self._context = context
+        self._agent_host = agent_host
+        self._clock = clock
+        self._sole_session = sole_session
+        self._witness_broker = witness_broker
+        self._worker_id = worker_id
         self._health = health
         self._claimer = claimer
         self._settler = settler
@@ -89,24 +109,29 @@ class WorkerShutdown:
         self._evictor = evictor
         self._hooks = hooks
         self._unsaved = unsaved
-        self._crashed = crashed
+        self._lifecycle = lifecycle
         self._grace = grace
         self.drains = DrainController(
-            context,
+            lifecycle=lifecycle,
             working=lambda: slots.working,
             empty=lambda: self._is_empty,
             stop_claims=self.stop_claims,
             end_parked=self._close_warm_agents,
             end_waiting=self._end_waiting,
+            clock=clock,
+            on_drain=on_drain,
+            rules=rules,
         )
-        self.questions = OpenQuestions(context, waiting, may_release=lambda: self.drains.requeues_on_signal)
+        self.questions = OpenQuestions(
+            waiting, may_release=lambda: self.drains.requeues_on_signal, clock=clock, recover=recover, store=store
+        )
 
     def __call__(self, components: Sequence[Component]) -> None:
         """Drain the worker, record the outcomes, then stop the components in the given order."""
-        started_at = self._context.clock.monotonic()
-        self._claimer.draining = True
+        started_at = self._clock.monotonic()
+        self._claimer.intake.draining = True
         self.questions.begin_shutdown()
-        log.info("worker %s drains", self._context.worker_id)
+        log.info("worker %s drains", self._worker_id)
         # An in-flight start may still produce an assignment.
         self._wait_until(lambda: not self._claimer.busy, CLAIM_TIMEOUT_SECONDS)
         self._close_warm_agents()
@@ -127,15 +152,15 @@ class WorkerShutdown:
         self._retry_snapshots(started_at)
         self._wait_until(lambda: self._hooks.idle, HOOK_TIMEOUT_SECONDS)
         self._stop_components(components)
-        self._context.agent_host.stop()
+        self._agent_host.stop()
         with contextlib.suppress(OahError):
-            self._context.witness_broker.deregister_worker(self._context.worker_id)
+            self._witness_broker.deregister_worker(self._worker_id)
 
     @property
     def _is_empty(self) -> bool:
         """Whether no claims, runs or warm agents remain. Work blocked by a store outage is ignored."""
         done = self._settler.idle or self._settler.stuck
-        claims = self._claimer.busy and not self._claimer.backing_off
+        claims = self._claimer.busy and not self._claimer.intake.is_backing_off
         return not (claims or self._slots.working or len(self._waiting) or len(self._warm_agents)) and done
 
     def wait_idle(self, limit: float | None) -> bool:
@@ -143,19 +168,19 @@ class WorkerShutdown:
 
         None uses the grace period, which a second signal or a drain deadline can shorten.
         """
-        started_at = self._context.clock.monotonic()
+        started_at = self._clock.monotonic()
         while not self._slots.wait_idle(TICK_SECONDS) or len(self._waiting):
             self._health.report_progress()
             if not self._slots.working:  # questions can still be answered during the grace period
                 threading.Event().wait(TICK_SECONDS)
             longest = limit if limit is not None else 0.0 if self.drains.expired else self._grace().total_seconds()
-            if self._context.clock.monotonic() - started_at >= longest or self._crashed():
+            if self._clock.monotonic() - started_at >= longest or self._lifecycle.crash is not None:
                 return False
         return True
 
     def stop_claims(self) -> None:
         """Stop claiming, and do not start sessions that are already claimed."""
-        self._claimer.stopped = True
+        self._claimer.intake.stopped = True
 
     def _end_waiting(self, at_deadline: AtDeadline | None) -> None:
         """End waiting runs, which cannot move mid-turn."""
@@ -190,23 +215,23 @@ class WorkerShutdown:
         self._wait_until(lambda: not thread.is_alive(), SAVE_TIMEOUT_SECONDS)
 
         def is_over() -> bool:
-            is_late = self._context.clock.monotonic() - shutdown_at >= self._grace().total_seconds()
-            return is_late or self._crashed() or not self._unsaved.is_waiting()
+            is_late = self._clock.monotonic() - shutdown_at >= self._grace().total_seconds()
+            return is_late or self._lifecycle.crash is not None or not self._unsaved.is_waiting()
 
-        if self._context.sole_session is not None:
+        if self._sole_session is not None:
             self._wait_until(is_over, math.inf)
 
     def _stop_components(self, components: Sequence[Component]) -> None:
         for component in components:
             component.stop(timedelta(0))
-        started_at = self._context.clock.monotonic()
+        started_at = self._clock.monotonic()
         for component in components:
-            left = JOIN_TIMEOUT_SECONDS - (self._context.clock.monotonic() - started_at)
+            left = JOIN_TIMEOUT_SECONDS - (self._clock.monotonic() - started_at)
             component.join(timedelta(seconds=max(left, 0.0)))
 
     def _wait_until(self, done: Callable[[], bool], seconds: float) -> None:
         """Wait for a condition or the timeout, reporting progress to the health monitor."""
-        started_at = self._context.clock.monotonic()
-        while not done() and self._context.clock.monotonic() - started_at < seconds:
+        started_at = self._clock.monotonic()
+        while not done() and self._clock.monotonic() - started_at < seconds:
             self._health.report_progress()
             threading.Event().wait(0.02)

@@ -16,10 +16,13 @@ from oah.core.model.runs.timeout import TimeoutReason
 from oah.core.model.runs.turn import Continue, Prompt
 from oah.core.policy.runs import sleep
 from oah.errors import Unavailable
+from oah.ports.clock import Clock, Ids
+from oah.ports.store.protocol import Store
 from oah.ports.store.types import Settlement
-from oah.worker.context import WorkerContext
+from oah.services.recovery.recover import RecoverOwners
 from oah.worker.control.drain import DrainController
 from oah.worker.execution.retries import RetryPlanner
+from oah.worker.rules import ProfileRules, WorkerRules
 from oah.worker.state.assignments import Assignment, Sleep, SuspendedTurn
 from oah.worker.state.waiting_runs import WaitingRuns
 
@@ -28,7 +31,13 @@ from oah.worker.state.waiting_runs import WaitingRuns
 class SleepTimer:
     """Finds the waiting runs that should sleep. Called once a second, from the thread that polls them."""
 
-    context: WorkerContext
+    clock: Clock
+    has_viewer: Callable[[SessionId], bool]
+    ids: Ids
+    profile: Callable[[str], ProfileRules]
+    recover: RecoverOwners
+    rules: WorkerRules
+    store: Store
     waiting: WaitingRuns
     drains: DrainController
     draining: Callable[[], bool]
@@ -46,21 +55,21 @@ class SleepTimer:
         if not due:
             return
         with contextlib.suppress(Unavailable):  # The runs stay awake, and the thread's other duties go on.
-            for owner in self.context.store.owners.get_owners(list(due)):
-                if not self.context.recover.fails_lost_runs(owner):  # `fail` allows no second attempt.
+            for owner in self.store.owners.get_owners(list(due)):
+                if not self.recover.fails_lost_runs(owner):  # `fail` allows no second attempt.
                     assignment, call = due[owner.session_id]
-                    hooks = self.context.profile(assignment.started.session.lane.profile).hooks
+                    hooks = self.profile(assignment.started.session.lane.profile).hooks
                     self.waiting.end(assignment, sleep=Sleep(call, has_hooks=bool(hooks)))
 
     def _is_due(self, turn: SuspendedTurn) -> bool:
         view = sleep.SleepView(
-            waited=timedelta(seconds=self.context.clock.monotonic() - turn.since),
+            waited=timedelta(seconds=self.clock.monotonic() - turn.since),
             portable=turn.is_portable(),
             memory_pressure=self.memory_pressure(),
             draining=self.draining(),
             drain_then=self.drains.named_action,
         )
-        return sleep.is_due(view, self.context.rules.sleep)
+        return sleep.is_due(view, self.rules.sleep)
 
     def _may_sleep(self, assignment: Assignment) -> bool:
         """Return whether the run can sleep.
@@ -71,8 +80,8 @@ class SleepTimer:
         """
         run, session = assignment.started.run, assignment.started.session
         is_own_turn = isinstance(assignment.turn, Prompt | Continue) and not run.allows_command
-        if not is_own_turn or assignment.is_stopped() or self.context.has_viewer(session.id):
+        if not is_own_turn or assignment.is_stopped() or self.has_viewer(session.id):
             return False
         timed_out = Settlement(assignment.fence, Outcome(RunStatus.TIMED_OUT, error=TimeoutReason.WAIT.error))
-        retries = RetryPlanner(lambda name: self.context.profile(name).retry, self.context.ids.random_fraction)
+        retries = RetryPlanner(lambda name: self.profile(name).retry, self.ids.random_fraction)
         return retries(timed_out, run, session.lane.profile, left=None).retry is None

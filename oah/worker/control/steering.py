@@ -15,11 +15,13 @@ from oah.core.model.ids import SessionId
 from oah.core.model.messaging.message import Sender
 from oah.core.model.runs.turn import Describe
 from oah.errors import OahError, Unavailable
+from oah.ports.clock import Clock
 from oah.ports.store.fleet.commands import CommandKind, InputDelivery, WorkerCommand
+from oah.ports.store.protocol import Store
 from oah.ports.store.runs.steps import RunCaller
 from oah.runtime.threads import start_thread
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
+from oah.worker.rules import ProfileRules
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 
@@ -41,13 +43,17 @@ class SteeringHandler:
 
     def __init__(
         self,
-        context: WorkerContext,
         table: LeaseTable,
         slots: Slots,
         *,
+        clock: Clock,
+        profile: Callable[[str], ProfileRules],
+        store: Store,
         on_events: Callable[[Sequence[tuple[SessionId, int]]], None],
     ) -> None:
-        self._context = context
+        self._clock = clock
+        self._profile = profile
+        self._store = store
         self._table = table
         self._slots = slots
         self.on_events = on_events
@@ -64,7 +70,7 @@ class SteeringHandler:
             self._record_result(
                 command,
                 assignment,
-                lambda: self._context.store.commands.complete_command(command.id, delivery),
+                lambda: self._store.commands.complete_command(command.id, delivery),
                 delivery,
             )
             return
@@ -83,7 +89,7 @@ class SteeringHandler:
         """Resume the run in SQL and return whether it was waiting. Do this first, since the input may finish it."""
         fence = assignment.fence
         try:
-            update = self._context.store.steps.resume_run(RunCaller(fence.run_id, fence=fence, by=command.by))
+            update = self._store.steps.resume_run(RunCaller(fence.run_id, fence=fence, by=command.by))
         except OahError as error:
             log.info("run %s did not accept input: %s", fence.run_id, error)
             return False
@@ -104,7 +110,7 @@ class SteeringHandler:
         return entry is not None and not entry.cancel_requested and not assignment.is_stopped()
 
     def _deliver(self, assignment: Assignment, command: WorkerCommand) -> InputDelivery:
-        clock = self._context.clock
+        clock = self._clock
         started_at = clock.monotonic()
         while (agent := assignment.agent) is None:
             if clock.monotonic() - started_at > AGENT_WAIT_SECONDS or not self._is_active(assignment):
@@ -113,7 +119,7 @@ class SteeringHandler:
         try:
             text, is_answer = _format_input(command), command.kind is CommandKind.INPUT
             profile = assignment.started.session.lane.profile
-            if "message_id" in command.data and not self._context.profile(profile).takes_messages:
+            if "message_id" in command.data and not self._profile(profile).takes_messages:
                 return InputDelivery.UNSUPPORTED
             if isinstance(assignment.turn, Describe) and not is_answer:  # The run's own turn has ended.
                 return InputDelivery.MISSED
@@ -146,9 +152,7 @@ class SteeringHandler:
         """Record an input's result. This creates an event only if the run goes back to waiting."""
         assert command.run_id is not None  # input commands always name a run
         inside = RunCaller(command.run_id, fence=None if assignment is None else assignment.fence, by=command.by)
-        return self._context.store.steps.complete_input_command(
-            inside, command.id, delivery, resumed=resumed
-        ).event_number
+        return self._store.steps.complete_input_command(inside, command.id, delivery, resumed=resumed).event_number
 
 
 def _format_input(command: WorkerCommand) -> str:

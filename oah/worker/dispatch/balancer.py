@@ -25,8 +25,10 @@ from oah.core.policy.dispatch.balance import compute_share, rank_peers
 from oah.core.policy.dispatch.claim_order import Order
 from oah.errors import Unavailable
 from oah.ports.broker.offers import Demand, PeerOffer
+from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Clock
 from oah.worker.capacity.room_meter import RoomMeter
-from oah.worker.context import WorkerContext
+from oah.worker.rules import WorkerRules
 
 log = logging.getLogger(__name__)
 
@@ -53,19 +55,27 @@ class Balancer:
 
     def __init__(
         self,
-        context: WorkerContext,
         meter: RoomMeter,
         *,
+        broker: Broker,
+        clock: Clock,
+        pool: str,
+        rules: WorkerRules,
+        worker_id: WorkerId,
         is_accepting: Callable[[], bool],
         wake: Callable[[], None],
         retry_claim: Callable[[], None],
     ) -> None:
-        self._context = context
+        self._broker = broker
+        self._clock = clock
+        self._pool = pool
+        self._rules = rules
+        self._worker_id = worker_id
         self._meter = meter
         self._is_accepting = is_accepting
         self._wake = wake
         self._retry_claim = retry_claim
-        self._patience = min(PATIENCE_SECONDS, context.rules.period.total_seconds())
+        self._patience = min(PATIENCE_SECONDS, rules.period.total_seconds())
         self._published: Offer | None = None
         self._changed = False
         self._next_step_at = self._alone_until = self._backlog_until = -math.inf
@@ -87,12 +97,12 @@ class Balancer:
         """Return the seconds until `step` is due, or None if there is no work."""
         if not (self._changed or self._left_to_peers):
             return None
-        return max(self._next_step_at - self._context.clock.monotonic(), 0.0)
+        return max(self._next_step_at - self._clock.monotonic(), 0.0)
 
     def step(self) -> None:
         """Publish a changed offer, and claim again if the last claim left ready runs."""
         self._changed = False
-        self._next_step_at = self._context.clock.monotonic() + PUBLISH_INTERVAL_SECONDS
+        self._next_step_at = self._clock.monotonic() + PUBLISH_INTERVAL_SECONDS
         if self._left_to_peers or self._left_for_memory:
             self._left_to_peers = self._left_for_memory = False
             self._retry_claim()
@@ -115,7 +125,7 @@ class Balancer:
 
         All lanes in `order` must have the same slot weight.
         """
-        now, plentiful = self._context.clock.monotonic(), self._meter.memory.plentiful
+        now, plentiful = self._clock.monotonic(), self._meter.memory.plentiful
         if plentiful:
             self._too_large_since.clear()
             self._meter.making_room_for = None
@@ -141,9 +151,8 @@ class Balancer:
         return order, max(min(min(share + unshared, most) + demand.parked, want), 1)
 
     def _exchange(self, offer: Offer, order: Order) -> Demand:
-        context = self._context
         # A worker with room claims at least once per renewal period, which publishes its offer again.
-        demand = context.broker.exchange_offer(context.pool, offer, order, ttl=3 * context.rules.period)
+        demand = self._broker.exchange_offer(self._pool, offer, order, ttl=3 * self._rules.period)
         self._published = offer
         return demand
 
@@ -176,12 +185,12 @@ class Balancer:
         Only one worker of a pool does this. A worker with waiting runs leaves it to others, because those runs may keep
         their memory for a day.
         """
-        now, meter, earlier = self._context.clock.monotonic(), self._meter, self._too_large_since
+        now, meter, earlier = self._clock.monotonic(), self._meter, self._too_large_since
         since = {profile: at for profile, at in earlier.items() if profile not in searched}
         self._too_large_since = since = since | {profile: earlier.get(profile, now) for profile in unplaced}
         oldest = min(since, key=since.__getitem__, default=None)
         rivals = [peer.offer.worker_id for peer in peers if peer.offer.making_room]
-        yields = any(meter.making_room_for is None or each < self._context.worker_id for each in rivals)
+        yields = any(meter.making_room_for is None or each < self._worker_id for each in rivals)
         is_overdue = oldest is not None and now - since[oldest] >= MAKE_ROOM_AFTER_SECONDS
         meter.making_room_for = oldest if is_overdue and not (yields or meter.waiting_count) else None
         return meter.making_room_for
@@ -200,7 +209,7 @@ class Balancer:
         If its share is zero, notify the peers that should take the runs. If they leave the runs waiting for too long,
         return `most`, the number that this worker can take.
         """
-        now, ready = self._context.clock.monotonic(), sum(shared.values())
+        now, ready = self._clock.monotonic(), sum(shared.values())
         profiles = {lane.profile for lane, _ in shared}
         # The claim may use slots that are not on offer, such as those reserved for subagents.
         own = replace(offer, room=dict.fromkeys(profiles, max(offer.room_for(profiles), most)))
@@ -232,8 +241,8 @@ class Balancer:
         best = rank_peers([peer.offer for peer in peers], profiles)[: min(ready, MAX_NOTIFIED_PEERS)]
         new = [offer.worker_id for offer in best if offer.worker_id not in self._notified]
         if new:
-            self._context.broker.notify_workers(new)
-            now, versions = self._context.clock.monotonic(), {peer.offer.worker_id: peer.version for peer in peers}
+            self._broker.notify_workers(new)
+            now, versions = self._clock.monotonic(), {peer.offer.worker_id: peer.version for peer in peers}
             self._notified.update({worker_id: (versions[worker_id], now) for worker_id in new})
         return bool(best)
 

@@ -19,21 +19,21 @@ class ClaimGate:
     @property
     def cordoned(self) -> bool:
         """Whether the worker is cordoned."""
-        return self._claimer.cordoned
+        return self._claimer.intake.cordoned
 
     @property
     def accepting(self) -> bool:
         """Whether the worker is neither cordoned nor under resource pressure."""
-        return not (self._claimer.cordoned or self._claimer.under_pressure)
+        return not (self._claimer.intake.cordoned or self._claimer.intake.under_pressure)
 
     def cordon(self, *, cordoned: bool) -> None:
         """Set or clear the cordon."""
-        self._claimer.cordoned = cordoned
+        self._claimer.intake.cordoned = cordoned
         self._notify_change()
 
     def set_pressure(self, *, under: bool) -> None:
         """Set whether the host is under resource pressure."""
-        self._claimer.under_pressure = under
+        self._claimer.intake.under_pressure = under
         self._notify_change()
 
     def on_slots_opened(self) -> None:

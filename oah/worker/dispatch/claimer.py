@@ -13,21 +13,28 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.ids import ClaimToken, SessionId
-from oah.core.policy.dispatch.claim_order import ClaimOrderView, Order, build_claim_order
-from oah.core.policy.fleet.capacity import count_excess_waiting
+from oah.core.model.ids import ClaimToken, SessionId, WorkerId
+from oah.core.policy.dispatch.claim_order import ClaimOrderRules, ClaimOrderView, Order, build_claim_order
 from oah.core.policy.fleet.waiting_charges import ClaimLimit, limit_claim
 from oah.core.policy.scaling.single_use import prefer_begun_work
 from oah.errors import LeaseError, Unavailable
-from oah.ports.broker.protocol import ClaimedSession, ClaimReply, ClaimRequest
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.broker.protocol import Broker, ClaimedSession, ClaimReply, ClaimRequest
+from oah.ports.clock import Clock, Ids
+from oah.ports.store.protocol import Store
+from oah.ports.telemetry import Telemetry
 from oah.runtime.loop import STORE_BACKOFF
 from oah.services.dispatch.claim import ClaimSessions
+from oah.worker.avoided_work import AvoidedWork
 from oah.worker.capacity.lane_shares import LaneShare, LaneShares
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
 from oah.worker.dispatch.balancer import Balancer
 from oah.worker.dispatch.run_starter import RunStarter
+from oah.worker.lane_selection import LaneSelection
+from oah.worker.rules import WorkerRules
+from oah.worker.sole_session import SoleSession
 from oah.worker.state.lease_table import LeaseTable
+from oah.worker.state.lifecycle import Intake
 from oah.worker.state.waiting_runs import WaitingRuns
 
 log = logging.getLogger(__name__)
@@ -57,10 +64,23 @@ class Claimer:
 
     def __init__(
         self,
-        context: WorkerContext,
         table: LeaseTable,
         slots: Slots,
         *,
+        avoided: AvoidedWork,
+        broker: Broker,
+        claim_rules: ClaimOrderRules,
+        clock: Clock,
+        epochs: EpochSource,
+        ids: Ids,
+        place: str | None,
+        rules: WorkerRules,
+        serving: LaneSelection,
+        sole_session: SoleSession | None,
+        store: Store,
+        telemetry: Telemetry,
+        worker_id: WorkerId,
+        intake: Intake,
         wake: Callable[[], None],
         waiting: WaitingRuns,
         shares: LaneShares,
@@ -76,19 +96,34 @@ class Claimer:
         self._shares = shares
         self._balancer = balancer
         self._waiting = waiting
-        self._context = context
+        self._avoided = avoided
+        self._claim_rules = claim_rules
+        self._clock = clock
+        self._ids = ids
+        self._rules = rules
+        self._serving = serving
+        self._sole_session = sole_session
+        self._worker_id = worker_id
         self._table = table
         self._slots = slots
         self._wake = wake
-        self._claim = ClaimSessions(context.broker, context.epochs, context.telemetry)
+        self._claim = ClaimSessions(broker, epochs, telemetry)
         self.starter = RunStarter(
-            context,
             table,
             slots,
             self._waiting,
-            stopped=lambda: self.stopped,
+            stopped=lambda: intake.stopped,
             report_progress=report_progress,
             on_started=on_started,
+            broker=broker,
+            clock=clock,
+            epochs=epochs,
+            place=place,
+            rules=rules,
+            sole_session=sole_session,
+            store=store,
+            telemetry=telemetry,
+            worker_id=worker_id,
         )
         self._work_available = threading.Event()
         self._in_flight: _InFlight | None = None
@@ -99,15 +134,7 @@ class Claimer:
         self._stepping = False
         self._claim_count = 0
         """Rotates lane and class order. The lease table's counter is unsuitable because it also counts releases."""
-        self.stopped = False
-        """Whether all claims have stopped, including resumes."""
-        self.draining = False
-        self.cordoned = False
-        """Blocks new runs, but lets waiting runs resume."""
-        self.under_pressure = False
-        """Whether the host is under resource pressure, which has the same effect as a cordon."""
-        self.takes_released = True
-        """Whether the worker claims the runs that a rollout has released."""
+        self.intake = intake
         self.on_full = on_full
         """Called when ready work may exceed the open slots."""
         self.may_open = may_open
@@ -122,7 +149,7 @@ class Claimer:
     def next_due(self) -> timedelta | None:
         """Time left until the next delayed run or retry is due, as far as the last claim revealed."""
         due_at = self._due_at
-        return None if due_at is None else timedelta(seconds=max(due_at - self._context.clock.monotonic(), 0))
+        return None if due_at is None else timedelta(seconds=max(due_at - self._clock.monotonic(), 0))
 
     @property
     def has_backlog(self) -> bool:
@@ -132,18 +159,13 @@ class Claimer:
         """
         return self._more and not self._shares.mixed
 
-    def max_idle_slots(self) -> int:
-        """Return the most slots that could be idle at once for every workspace. Children may use all slots."""
-        excess = count_excess_waiting(self._waiting.load, self._context.rules.waiting)
-        return self._context.rules.slots - (0 if self._waiting.child_wait_count else excess)
-
     # --- from other threads ---
 
     def notify_work(self) -> None:
         """Signal that sessions may be ready to claim."""
         self._shares.begin()
         self._work_available.set()
-        if self._should_grow and self.new_run_capacity() <= self._context.claim_rules.subagent_reserve:
+        if self._should_grow and self.new_run_capacity() <= self._claim_rules.subagent_reserve:
             self.on_full()
         self._wake()
 
@@ -156,51 +178,41 @@ class Claimer:
 
     def claim_capacity(self) -> int:
         """Return how many sessions to claim for new runs or, if none can start, for answered runs."""
-        if self.stopped:
+        if self.intake.stopped:
             return 0
         return self.new_run_capacity() or min(self._slots.idle, self._waiting.resumable_count)
-
-    @property
-    def accepting(self) -> bool:
-        """Whether the worker accepts new runs."""
-        return not (self.stopped or self.cordoned or self.draining or self.under_pressure)
 
     def new_run_capacity(self) -> int:
         """Return how many new runs may start, given idle slots and unsettled outcomes.
 
         A workspace with too many waiting runs may get fewer.
         """
-        if not self.accepting:
+        if not self.intake.accepting:
             return 0
         idle = self._slots.idle
         # Limit active runs plus unsettled outcomes to twice the slots, so that one batch can commit while the next
         # runs. In measurements, limiting them to the slot count halved the batch size.
-        capacity = self._context.rules.slots + idle - self.unsettled()
+        capacity = self._rules.slots + idle - self.unsettled()
         return max(min(idle, capacity), 0)
 
     @property
     def _should_grow(self) -> bool:
         """Whether opening slots would help."""
-        return self.accepting and self.may_open()
+        return self.intake.accepting and self.may_open()
 
     def lanes(self) -> tuple[Lane, ...]:
         """Return the lanes whose wake tokens would make the worker start a run or open more slots."""
         if self._should_grow:
-            return self._context.all_lanes
+            return self._serving.all_lanes
         wanted = self.new_run_capacity()
         if wanted <= 0 or self.has_backlog:
             return ()
-        return self._shares.claimable_lanes(wanted) if self._context.takes_new_sessions else self._context.all_lanes
+        return self._shares.claimable_lanes(wanted) if self._serving.takes_new_sessions else self._serving.all_lanes
 
     @property
     def busy(self) -> bool:
         """Whether a claim or start is in progress and may still produce an assignment."""
         return self._stepping or self._in_flight is not None or self.starter.has_pending_parks
-
-    @property
-    def backing_off(self) -> bool:
-        """Whether the last store call failed. Any claimed sessions are freed when their leases expire."""
-        return self._backoff > 0
 
     # --- dispatch task ---
 
@@ -209,7 +221,7 @@ class Claimer:
         unfinished = self._in_flight is not None or self.starter.has_pending_parks
         if not unfinished and (not self._work_available.is_set() or self.claim_capacity() <= 0):
             return None
-        return max(self._retry_at - self._context.clock.monotonic(), 0.0)
+        return max(self._retry_at - self._clock.monotonic(), 0.0)
 
     def step(self) -> None:
         """Claim one batch and start its runs."""
@@ -228,6 +240,7 @@ class Claimer:
             self._schedule_retry(error)
         else:
             self._backoff = 0.0
+            self.intake.is_backing_off = False
         finally:
             self._stepping = False
 
@@ -244,35 +257,35 @@ class Claimer:
             plan = self._plan_claim(share, want)
             sessions = plan.sessions
             self._passed_over = bool(plan.barred)
-            view = ClaimOrderView(share.lanes, want, can_take_suspect, self.takes_released)
-            order = build_claim_order(view, self._context.claim_rules, counter=self._claim_count)
+            view = ClaimOrderView(share.lanes, want, can_take_suspect, self.intake.takes_released)
+            order = build_claim_order(view, self._claim_rules, counter=self._claim_count)
             if order:
                 order, sessions = self._limit_claim(order, sessions)
                 self._more = self._more and bool(order)
-            token = ClaimToken(self._context.ids.nonce())
+            token = ClaimToken(self._ids.nonce())
             counter = self._table.register_claim(token)
             request = ClaimRequest(
-                worker_id=self._context.worker_id,
+                worker_id=self._worker_id,
                 request=token,
-                lease=self._context.rules.lease,
+                lease=self._rules.lease,
                 counter=counter,
                 want=sessions,
                 order=order,
                 suspect_place=can_take_suspect,
                 resumes_only=resumes_only,
-                avoided=self._context.avoided.claims,
+                avoided=self._avoided.claims,
                 barred=plan.barred,
             )
-            self._in_flight = _InFlight(request, self._context.clock.boottime())
+            self._in_flight = _InFlight(request, self._clock.boottime())
         in_flight = self._in_flight
         reply = self._claim(in_flight.request)
         return reply, self._table.apply_claim(in_flight.request.request, reply.sessions, sent_at=in_flight.first_sent)
 
     def _limit_claim(self, order: Order, sessions: int) -> tuple[Order, int]:
         """Limit a claim to the worker's share. Single-use workers take one session each, so they need no balancing."""
-        if self._context.sole_session is None:
+        if self._sole_session is None:
             return self._balancer.limit(order, sessions)
-        lanes = set(self._context.all_lanes)
+        lanes = set(self._serving.all_lanes)
         return prefer_begun_work(tuple(pick for pick in order if pick[0] in lanes)), 1
 
     def _plan_claim(self, share: LaneShare, idle: int) -> ClaimLimit:
@@ -280,7 +293,7 @@ class Claimer:
 
         Reserved slots are left for subagents in the next claim, unless an agent would not fit without them.
         """
-        reserve = self._context.claim_rules.subagent_reserve
+        reserve = self._claim_rules.subagent_reserve
         weight = self._shares.weight(share.lanes[0].profile) if share.lanes else 1
         rest = idle - reserve
         sessions = max(rest // weight, 1) if share.lanes and rest > 0 else share.want
@@ -296,11 +309,11 @@ class Claimer:
         if in_flight.request.order:
             self._more = reply.more_left
         due_in = reply.next_due_in
-        self._due_at = None if due_in is None else self._context.clock.monotonic() + due_in.total_seconds()
+        self._due_at = None if due_in is None else self._clock.monotonic() + due_in.total_seconds()
         stale_after = DUE_PROMOTION_STALE_AFTER if due_in == timedelta(0) else PROMOTION_STALE_AFTER
         self.tick_stale = reply.tick_age is None or reply.tick_age > stale_after
         if owned:
-            self._context.avoided.record_claim()
+            self._avoided.record_claim()
             self.starter(owned, in_flight.first_sent)
             self._balancer.mark_changed()
         if not self._more:
@@ -316,7 +329,7 @@ class Claimer:
             self.notify_work()  # Redis also left a wake token for other workers
         elif self._shares.has_remaining and self.new_run_capacity() > 0:
             self._work_available.set()  # try lanes of another weight
-        elif reply.more_left and self._slots.size < self._context.rules.slots:
+        elif reply.more_left and self._slots.size < self._rules.slots:
             self.on_full()
 
     def _abandon_claim(self) -> None:
@@ -324,13 +337,14 @@ class Claimer:
         if self._in_flight is not None:
             self._table.abandon_claim(self._in_flight.request.request)
             self._in_flight = None
-        self._retry_at = self._context.clock.monotonic() + 0.25
+        self._retry_at = self._clock.monotonic() + 0.25
         self._shares.begin()
         self._work_available.set()
 
     def _schedule_retry(self, error: Unavailable) -> None:
         self._backoff = STORE_BACKOFF.next_seconds(self._backoff)
-        self._retry_at = self._context.clock.monotonic() + self._backoff
+        self.intake.is_backing_off = True
+        self._retry_at = self._clock.monotonic() + self._backoff
         self._shares.begin()
         self._work_available.set()
         log.warning("claim failed; retrying in %.1f s: %s", self._backoff, error)

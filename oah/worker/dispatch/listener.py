@@ -11,11 +11,14 @@ import threading
 from collections.abc import Callable
 from datetime import timedelta
 
+from oah.core.model.ids import WorkerId
 from oah.errors import LeaseError, Unavailable
-from oah.ports.broker.protocol import WakeKind
+from oah.ports.broker.protocol import Broker, WakeKind
+from oah.ports.clock import Clock
 from oah.runtime.component import ThreadComponent
-from oah.worker.context import WorkerContext
 from oah.worker.dispatch.claimer import Claimer
+from oah.worker.lane_selection import LaneSelection
+from oah.worker.rules import WorkerRules
 
 log = logging.getLogger(__name__)
 
@@ -31,9 +34,25 @@ MIN_WAIT = timedelta(milliseconds=50)
 class DispatchListener(ThreadComponent):
     """Listens for notifications on a dedicated thread and Redis connection."""
 
-    def __init__(self, context: WorkerContext, claimer: Claimer, *, on_control: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        claimer: Claimer,
+        *,
+        broker: Broker,
+        clock: Clock,
+        promote: Callable[[], None],
+        rules: WorkerRules,
+        serving: LaneSelection,
+        worker_id: WorkerId,
+        on_control: Callable[[], None],
+    ) -> None:
         super().__init__("ear")
-        self._context = context
+        self._broker = broker
+        self._clock = clock
+        self._promote = promote
+        self._rules = rules
+        self._serving = serving
+        self._worker_id = worker_id
         self._claimer = claimer
         self._on_control = on_control
         self._restart_requested = threading.Event()
@@ -49,7 +68,7 @@ class DispatchListener(ThreadComponent):
 
     def wake_within(self, delay: timedelta) -> None:
         """Restart the current wait if it would outlast a due time that a claim has revealed since it began."""
-        if self._context.clock.monotonic() + (delay + 2 * MIN_WAIT).total_seconds() < self._wait_ends_at:
+        if self._clock.monotonic() + (delay + 2 * MIN_WAIT).total_seconds() < self._wait_ends_at:
             self.restart_wait()
 
     def restart_wait(self) -> None:
@@ -58,7 +77,7 @@ class DispatchListener(ThreadComponent):
             return
         self._restart_requested.set()
         try:
-            self._context.broker.notify_workers([self._context.worker_id])
+            self._broker.notify_workers([self._worker_id])
         except Unavailable:
             log.debug("cannot wake the dispatch listener")
 
@@ -85,22 +104,22 @@ class DispatchListener(ThreadComponent):
         self._restart_requested.clear()
         self.skipping_lanes = True
         lanes = self._claimer.lanes()
-        self.skipping_lanes = len(lanes) < len(self._context.all_lanes)
+        self.skipping_lanes = len(lanes) < len(self._serving.all_lanes)
         self._wait_ends_at = math.inf  # likewise for a due time that is revealed in between
         due = self._claimer.next_due if lanes else None  # without capacity, no claim keeps it up to date
         timeout = self._timeout(due)
-        self._wait_ends_at = self._context.clock.monotonic() + timeout.total_seconds() if lanes else 0.0
-        kind = self._context.broker.wait(self._context.worker_id, lanes, timeout=timeout)
-        if kind is WakeKind.WORK and not self._claimer.accepting:
+        self._wait_ends_at = self._clock.monotonic() + timeout.total_seconds() if lanes else 0.0
+        kind = self._broker.wait(self._worker_id, lanes, timeout=timeout)
+        if kind is WakeKind.WORK and not self._claimer.intake.accepting:
             # The worker stopped accepting runs during the wait. Pass the token on, so that other workers need not wait
             # for their timeout.
-            self._context.broker.wake(lanes)
+            self._broker.wake(lanes)
         if self.stopping.is_set():
             return
         if kind is WakeKind.LOOK:
             self._handle_control()
         if (kind is None or due == timedelta(0)) and self._claimer.tick_stale:
-            self._context.promote()
+            self._promote()
         self._claimer.notify_work()
 
     def _handle_control(self) -> None:
@@ -109,7 +128,7 @@ class DispatchListener(ThreadComponent):
         The worker also notifies itself to restart the wait, which happens with every batch. Those notifications look
         like any other, so polls are throttled while a restart is pending.
         """
-        now = self._context.clock.monotonic()
+        now = self._clock.monotonic()
         if self._restart_requested.is_set() and now - self._polled_at < MIN_POLL_INTERVAL_SECONDS:
             return
         self._polled_at = now
@@ -117,7 +136,7 @@ class DispatchListener(ThreadComponent):
 
     def _timeout(self, due: timedelta | None) -> timedelta:
         # A token sent to a dead connection delays work by one wait, so limit the wait to one renewal period.
-        longest = min(MAX_WAIT, self._context.rules.period)
+        longest = min(MAX_WAIT, self._rules.period)
         if self._claimer.tick_stale:
             longest = min(longest, timedelta(seconds=2))
         return max(min(longest, due), MIN_WAIT) if due is not None else longest

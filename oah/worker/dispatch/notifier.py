@@ -12,8 +12,11 @@ from collections.abc import Iterable
 
 from oah.core.model.ids import SessionId
 from oah.errors import LeaseError, Unavailable
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Clock
+from oah.ports.telemetry import Telemetry
 from oah.runtime.component import ThreadComponent
-from oah.worker.context import WorkerContext
 
 GATHER_SECONDS = 0.01
 """How long the notification of a run's start may wait, so that it can be batched with others.
@@ -27,9 +30,12 @@ BURST = 8
 class Notifier(ThreadComponent):
     """Thread-safe batcher for Redis notifications."""
 
-    def __init__(self, context: WorkerContext) -> None:
+    def __init__(self, *, broker: Broker, clock: Clock, epochs: EpochSource, telemetry: Telemetry) -> None:
         super().__init__("teller")
-        self._context = context
+        self._broker = broker
+        self._clock = clock
+        self._epochs = epochs
+        self._telemetry = telemetry
         self._lock = threading.Lock()
         self._wakeup = threading.Event()
         self._urgent = threading.Event()
@@ -64,7 +70,7 @@ class Notifier(ThreadComponent):
     def run(self) -> None:
         """Publish until stopped, then flush once more."""
         self.mark_started()
-        now, busy_until = self._context.clock.monotonic, 0.0
+        now, busy_until = self._clock.monotonic, 0.0
         while not self.stopping.is_set():
             self._wakeup.wait()
             overloaded = busy_until - now() > BURST * GATHER_SECONDS
@@ -79,11 +85,11 @@ class Notifier(ThreadComponent):
         with self._lock:
             started_sessions, self._started_sessions = self._started_sessions, []
             hints, self._pending_events = self._pending_events, {}
-        broker = self._context.broker
+        broker = self._broker
         try:
             if hints:
                 broker.publish_event_hints(list(hints.items()))
             if started_sessions:
-                broker.pop_run_hints(self._context.epochs.current(), started_sessions)
+                broker.pop_run_hints(self._epochs.current(), started_sessions)
         except (Unavailable, LeaseError):
-            self._context.telemetry.count("oah_redis_errors_total", kind="other")
+            self._telemetry.count("oah_redis_errors_total", kind="other")

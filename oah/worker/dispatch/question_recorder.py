@@ -11,10 +11,11 @@ from datetime import timedelta
 from oah.core.model.ids import SessionId
 from oah.errors import RequestError
 from oah.ports.agent import Agent
-from oah.ports.store.protocol import RunFence
+from oah.ports.store.protocol import RunFence, Store
 from oah.ports.store.runs.questions import NewQuestion
+from oah.ports.telemetry import Telemetry
 from oah.services.dispatch.settle import SettledSession, SettleRuns
-from oah.worker.context import WorkerContext
+from oah.worker.rules import ProfileRules
 from oah.worker.state.assignments import AutoAnswer, SuspendedAttempt
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
@@ -23,8 +24,19 @@ from oah.worker.state.waiting_runs import WaitingRuns
 class QuestionRecorder:
     """Writes questions and automatic answers to SQL. Retry the writes after `Unavailable`."""
 
-    def __init__(self, context: WorkerContext, table: LeaseTable, waiting: WaitingRuns, service: SettleRuns) -> None:
-        self._context = context
+    def __init__(
+        self,
+        table: LeaseTable,
+        waiting: WaitingRuns,
+        service: SettleRuns,
+        *,
+        profile: Callable[[str], ProfileRules],
+        store: Store,
+        telemetry: Telemetry,
+    ) -> None:
+        self._profile = profile
+        self._store = store
+        self._telemetry = telemetry
         self._table = table
         self._waiting = waiting
         self._service = service
@@ -53,10 +65,10 @@ class QuestionRecorder:
             question = {"name": each.question.name, "kind": each.question.kind.value, "text": each.question.text}
             number = 0
             with suppress(RequestError):  # The answer was given, and only its event is lost.
-                number = self._context.store.questions.record_auto_answer(each.fence, {**data, "question": question})
+                number = self._store.questions.record_auto_answer(each.fence, {**data, "question": question})
             with self._lock:
                 self._answers.popleft()
-            self._context.telemetry.count("oah_questions_total", kind=each.question.kind.value, outcome=each.how)
+            self._telemetry.count("oah_questions_total", kind=each.question.kind.value, outcome=each.how)
             if number:
                 on_events([(each.fence.session_id, number)])
 
@@ -72,7 +84,7 @@ class QuestionRecorder:
                 refused(item.fence, item.suspended.agent)
                 continue
             kind = item.suspended.question.kind.value
-            self._context.telemetry.count("oah_questions_total", kind=kind, outcome="asked")
+            self._telemetry.count("oah_questions_total", kind=kind, outcome="asked")
             item.suspended.number = reply.number
             self._waiting.put(item.assignment)
             self._table.set_waiting(item.fence)
@@ -86,7 +98,7 @@ class QuestionRecorder:
         )
 
     def _wait_timeout(self, item: SuspendedAttempt) -> timedelta:
-        return self._context.profile(item.assignment.started.session.lane.profile).wait_timeout
+        return self._profile(item.assignment.started.session.lane.profile).wait_timeout
 
 
 def _summarize_question(item: SuspendedAttempt) -> str:

@@ -9,19 +9,23 @@ import logging
 import threading
 from collections.abc import Callable, Sequence
 
-from oah.core.model.ids import SessionId
+from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.recovery.lost_runs import is_suspect
 from oah.errors import EpochMismatch, InDoubt, Unavailable
-from oah.ports.broker.protocol import ClaimedSession, FreeRequest, TargetPlacement
-from oah.ports.store.protocol import RunFence, StartClaim, StartedRun, StartReply
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.broker.protocol import Broker, ClaimedSession, FreeRequest, TargetPlacement
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import RunFence, StartClaim, StartedRun, StartReply, Store
 from oah.ports.store.runs.questions import ResumedAnswer
+from oah.ports.telemetry import Telemetry
 from oah.runtime.loop import STORE_BACKOFF
 from oah.services.dispatch.host_affinity import HostAffinity
 from oah.services.dispatch.start import StartRuns
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
 from oah.worker.dispatch.wait_stats import WaitStats
+from oah.worker.rules import WorkerRules
+from oah.worker.sole_session import SoleSession
 from oah.worker.state.assignments import Assignment, LeaseLost
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
@@ -36,12 +40,17 @@ class RunResumer:
 
     def __init__(
         self,
-        context: WorkerContext,
         table: LeaseTable,
         slots: Slots,
         waiting: WaitingRuns,
+        *,
+        store: Store,
+        telemetry: Telemetry,
+        worker_id: WorkerId,
     ) -> None:
-        self._context = context
+        self._store = store
+        self._telemetry = telemetry
+        self._worker_id = worker_id
         self._table = table
         self._slots = slots
         self._waiting = waiting
@@ -57,7 +66,7 @@ class RunResumer:
         claimed = [claim for claim, fence in zip(claimed, fences, strict=True) if fence is not None]
         waits = [(fence, self._waiting.get_step_number(fence.session_id)) for fence in fences if fence is not None]
         try:
-            replies = self._context.store.questions.resume_answered(self._context.worker_id, waits)
+            replies = self._store.questions.resume_answered(self._worker_id, waits)
         except (InDoubt, Unavailable) as error:
             log.warning("cannot resume answered runs; will retry: %s", error)
             return [
@@ -84,7 +93,7 @@ class RunResumer:
         else:
             suspended.answer = resumed.answer or None  # empty if answered at the terminal
             suspended.refusal_reason = resumed.reason
-            self._context.telemetry.count("oah_questions_total", kind=suspended.question.kind.value, outcome="answered")
+            self._telemetry.count("oah_questions_total", kind=suspended.question.kind.value, outcome="answered")
             self._slots.assign(assignment)
         if resumed.event_number:
             started([(claim.session_id, resumed.event_number)])
@@ -96,29 +105,45 @@ class RunStarter:
 
     def __init__(
         self,
-        context: WorkerContext,
         table: LeaseTable,
         slots: Slots,
         waiting: WaitingRuns,
         *,
+        broker: Broker,
+        clock: Clock,
+        epochs: EpochSource,
+        place: str | None,
+        rules: WorkerRules,
+        sole_session: SoleSession | None,
+        store: Store,
+        telemetry: Telemetry,
+        worker_id: WorkerId,
         stopped: Callable[[], bool],
         report_progress: Callable[[], None],
         on_started: Callable[[Sequence[tuple[SessionId, int]]], None],
     ) -> None:
-        self._context = context
+        self._broker = broker
+        self._clock = clock
+        self._epochs = epochs
+        self._place = place
+        self._rules = rules
+        self._sole_session = sole_session
+        self._store = store
+        self._telemetry = telemetry
+        self._worker_id = worker_id
         self._table = table
         self._slots = slots
         self._stopped = stopped
         bound, lease = (
-            HostAffinity(context.store.conversations, context.broker, context.rules.home_wait, context.rules.affinity),
-            context.rules.lease,
+            HostAffinity(store.conversations, broker, rules.home_wait, rules.affinity),
+            rules.lease,
         )
-        self._start = StartRuns(context.store, context.broker, context.epochs, context.telemetry, lease, bound)
-        self._resumer = RunResumer(context, table, slots, waiting)
+        self._start = StartRuns(store, broker, epochs, telemetry, lease, bound)
+        self._resumer = RunResumer(table, slots, waiting, store=store, telemetry=telemetry, worker_id=worker_id)
         self._store_down = False
         self._pending_parks: dict[SessionId, FreeRequest] = {}
         """Parked sessions that were claimed but not started. They cannot be claimed until Redis parks them again."""
-        self.waits = WaitStats(context.clock)
+        self.waits = WaitStats(clock)
         self.report_progress = report_progress
         """Reports liveness while an uncertain start is being resolved."""
         self.on_started = on_started
@@ -132,7 +157,7 @@ class RunStarter:
     def check(self) -> None:
         """Probe SQL if the last start failed. Raises `Unavailable`, which prevents the next claim."""
         if self._store_down:
-            self._context.store.check()
+            self._store.check()
             self._store_down = False
 
     def flush_parks(self) -> None:
@@ -144,9 +169,9 @@ class RunStarter:
             return
         park_requests = list(self._pending_parks.values())
         try:
-            self._context.broker.free(self._context.epochs.current(), park_requests)
+            self._broker.free(self._epochs.current(), park_requests)
         except EpochMismatch:
-            self._context.epochs.refresh()
+            self._epochs.refresh()
             raise
         for free in park_requests:
             self._table.revert_claim(free.session_id, free.token)
@@ -157,14 +182,14 @@ class RunStarter:
 
         If SQL is down, release the claims and raise `Unavailable`.
         """
-        rules = self._context.rules
-        begun_at = self._context.clock.boottime()
+        rules = self._rules
+        begun_at = self._clock.boottime()
         deadline = sent_at + (rules.lease - rules.margin).total_seconds()
         if self._stopped() or begun_at + rules.margin.total_seconds() >= deadline:
-            self._context.telemetry.count("oah_starts_total", len(claimed), answer="late")
+            self._telemetry.count("oah_starts_total", len(claimed), answer="late")
             self._release_claims(claimed)
             return
-        sole = self._context.sole_session
+        sole = self._sole_session
         if sole is not None and not all(sole.admits(claim.session_id) for claim in claimed):
             self._release_claims(claimed)
             return
@@ -187,7 +212,7 @@ class RunStarter:
         claims = self._build_claims(claimed)
         in_doubt = False
         try:
-            replies = self._start.commit(self._context.worker_id, claims)
+            replies = self._start.commit(self._worker_id, claims)
         except InDoubt as error:
             log.warning("cannot tell whether the run start was committed: %s", error)
             in_doubt, replies = True, self._resolve_outcome(claims)
@@ -211,8 +236,8 @@ class RunStarter:
                 started.append((claim, reply))
                 entry = self._table.record_start(reply, claim.token, begun_at=begun_at)
                 assert entry.fence is not None
-                if self._context.sole_session is not None:
-                    self._context.sole_session.bind(entry.fence)
+                if self._sole_session is not None:
+                    self._sole_session.bind(entry.fence)
                 self._record_metrics(claim, reply)
                 self._slots.assign(Assignment(reply, entry.fence, ReadyClass(reply.run.run_class), begun_at=begun_at))
         if started:
@@ -225,7 +250,7 @@ class RunStarter:
         """
         can_take_suspect = self._table.suspects == 0
         chosen = next((c for c in claimed if c.ready_class is ReadyClass.SUSPECT), claimed[0])
-        place = self._context.place
+        place = self._place
         return [
             StartClaim(
                 c.session_id, c.token, suspect_place=can_take_suspect and c is chosen, place=None if c.parked else place
@@ -239,7 +264,7 @@ class RunStarter:
         while True:
             self.report_progress()
             try:
-                return self._start.resolve_outcome(self._context.worker_id, claims)
+                return self._start.resolve_outcome(self._worker_id, claims)
             except Unavailable as error:
                 log.warning("still cannot tell whether the run start was committed: %s", error)
                 pause.wait(wait)
@@ -265,10 +290,8 @@ class RunStarter:
 
     def _record_metrics(self, claim: ClaimedSession, started: StartedRun) -> None:
         run = started.run
-        self._context.telemetry.count(
-            "oah_runs_started_total", class_=str(claim.ready_class), reason=str(started.reason)
-        )
+        self._telemetry.count("oah_runs_started_total", class_=str(claim.ready_class), reason=str(started.reason))
         if run.started_at is not None:
             waited = max((run.started_at - run.queued_at).total_seconds(), 0.0)
-            self._context.telemetry.observe("oah_run_wait_seconds", waited, class_=str(claim.ready_class))
+            self._telemetry.observe("oah_run_wait_seconds", waited, class_=str(claim.ready_class))
             self.waits.add(str(run.run_class), waited)

@@ -13,19 +13,24 @@ from collections.abc import Callable
 from datetime import timedelta
 
 from oah.core.model.fleet.worker import WorkerCheck
-from oah.core.model.ids import SessionId
-from oah.core.policy.fleet.pressure import Resource
+from oah.core.model.ids import SessionId, WorkerId
+from oah.core.policy.fleet.pressure import Resource, Usage
 from oah.errors import NotFound
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import QueuedSession
+from oah.ports.homes import Homes
+from oah.ports.store.protocol import QueuedSession, Store
+from oah.ports.telemetry import Telemetry
 from oah.worker.capacity.disk_eviction import must_free_directories
 from oah.worker.capacity.slot_scaler import SlotScaler
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
 from oah.worker.dispatch.settler import Settler
+from oah.worker.preflight import Preflight
+from oah.worker.rules import WorkerRules
 from oah.worker.state.assignments import EvictedAgent
 from oah.worker.state.lease_table import LeaseTable
-from oah.worker.state.warm_agents import WarmAgent, WarmAgents
+from oah.worker.state.warm_agents import WarmAgent, WarmAgents, list_ready_sessions
 
 _FULL_DISK_INTERVAL = timedelta(seconds=5)
 _MAX_DISK_WAIT_SECONDS = 10
@@ -39,17 +44,37 @@ class WarmAgentEvictor:
 
     def __init__(
         self,
-        context: WorkerContext,
         table: LeaseTable,
         slots: Slots,
         settler: Settler,
         *,
+        broker: Broker,
+        clock: Clock,
+        epochs: EpochSource,
+        free_disk_space: Callable[[], bool],
+        homes: Homes,
+        machine: Callable[[], Usage],
+        preflight: Preflight | None,
+        rules: WorkerRules,
+        store: Store,
+        telemetry: Telemetry,
+        worker_id: WorkerId,
         warm_agents: WarmAgents,
         is_accepting: Callable[[], bool],
         scaler: SlotScaler | None,
         cordon: Callable[[str], None],
     ) -> None:
-        self._context = context
+        self._broker = broker
+        self._clock = clock
+        self._epochs = epochs
+        self._free_disk_space = free_disk_space
+        self._homes = homes
+        self._machine = machine
+        self._preflight = preflight
+        self._rules = rules
+        self._store = store
+        self._telemetry = telemetry
+        self._worker_id = worker_id
         self._table = table
         self._slots = slots
         self._settler = settler
@@ -64,22 +89,18 @@ class WarmAgentEvictor:
         """Reports memory pressure, under which each pass evicts the least recently used agent."""
         self.cordon = cordon
 
-    @property
-    def _clock(self) -> Clock:
-        return self._context.clock
-
     def __call__(self) -> None:
         """Evict idle, excess and dead agents, and those whose queued runs cannot get a slot."""
-        self._context.telemetry.gauge("oah_worker_parked", len(self.warm_agents))
+        self._telemetry.gauge("oah_worker_parked", len(self.warm_agents))
         self.evict(self.warm_agents.expired())
         if self.scaler is not None and self.scaler.short_of_memory:
             self.evict(self.warm_agents.sessions()[:1])
-        failed_checks = set(self._context.preflight.failures if self._context.preflight else ())
+        failed_checks = set(self._preflight.failures if self._preflight else ())
         if failed_checks == {WorkerCheck.BLOBS}:
             self._hand_over_to_peers()
             return
         accepting, now = self.is_accepting(), self._clock.monotonic()
-        window = self._context.rules.affinity.total_seconds()
+        window = self._rules.affinity.total_seconds()
         if not len(self.warm_agents) or (self._slots.idle > 0 and accepting):
             self._full_since = None
             self._evict_blocked(now, window)
@@ -96,19 +117,18 @@ class WarmAgentEvictor:
 
         Returns the delay before the next pass if neither step helped, or else None.
         """
-        return None if self._context.free_disk_space() or self._close_large_agent() else _FULL_DISK_INTERVAL
+        return None if self._free_disk_space() or self._close_large_agent() else _FULL_DISK_INTERVAL
 
     def free_disk_space_for_a_start(self) -> None:
         """Evict directories before a new agent starts. Called in the slot's thread.
 
         On a nearly full disk, this also closes warm agents, and waits until the settler has released their sessions.
         """
-        context = self._context
         deadline = self._clock.monotonic() + _MAX_DISK_WAIT_SECONDS
         while self._clock.monotonic() < deadline:
             # This is read first, so that the eviction sees every session whose release has ended.
             is_releasing = self.warm_agents.is_evicting or not self._settler.idle
-            if context.free_disk_space() or context.machine().has_room_for_a_run(Resource.DISK):
+            if self._free_disk_space() or self._machine().has_room_for_a_run(Resource.DISK):
                 return
             if not (is_releasing or self._close_large_agent()):
                 return
@@ -117,7 +137,9 @@ class WarmAgentEvictor:
     def _close_large_agent(self) -> bool:
         """Close the least recently used agent whose space a nearly full disk needs. Return whether there was one."""
         for session_id in self.warm_agents.sessions():
-            if must_free_directories(self._context, session_id):
+            if must_free_directories(
+                session_id, homes=self._homes, machine=self._machine, free_disk_space=self._free_disk_space
+            ):
                 self.evict([session_id])
                 if session_id not in self.warm_agents:  # A session that is claimed for its next run keeps its agent.
                     return True
@@ -133,29 +155,24 @@ class WarmAgentEvictor:
         if not self._table.set_ending(warm.session_id, warm.token):
             return
         self._table.set_agent(warm.session_id, warm.token, None)
-        self._context.telemetry.count("oah_agents_killed_total", reason="close" if empty else "unkillable")
+        self._telemetry.count("oah_agents_killed_total", reason="close" if empty else "unkillable")
         if not empty:
             self.cordon(f"the warm agent of session {warm.session_id} cannot be killed")
         self._settler.queue_results(EvictedAgent(warm.session_id, warm.token, empty))
-
-    def ready_profiles(self) -> list[str]:
-        """Return the profile of each warm agent with an eligible run. Raises `Unavailable`."""
-        return [queued.lane.profile for queued in self._load_ready_sessions()] if len(self.warm_agents) else []
 
     def _hand_over_to_peers(self) -> None:
         """Evict the warm agents whose queued runs another worker can take, while this worker lacks the blob store.
 
         Nothing is evicted unless the peers have checked the blob store, because the outage may affect them too.
         """
-        context = self._context
-        if not (len(self.warm_agents) and context.preflight and context.preflight.have_peers_checked_blobs()):
+        if not (len(self.warm_agents) and self._preflight and self._preflight.have_peers_checked_blobs()):
             return
         ready = self._load_ready_sessions()
-        peers = [each for each in context.broker.list_workers() if each.id != context.worker_id] if ready else []
+        peers = [each for each in self._broker.list_workers() if each.id != self._worker_id] if ready else []
         lanes = {lane for peer in peers if peer.accepts_runs for lane in peer.lanes}
         for queued in ready:
             with contextlib.suppress(NotFound):
-                home = context.store.sessions.get_session(queued.session_id, None).home
+                home = self._store.sessions.get_session(queued.session_id, None).home
                 if queued.lane in lanes and (home is None or home.pinned_location is None):
                     self.evict([queued.session_id])
 
@@ -163,11 +180,7 @@ class WarmAgentEvictor:
         return [queued.session_id for queued in self._load_ready_sessions()]
 
     def _load_ready_sessions(self) -> list[QueuedSession]:
-        """Return the parked sessions that have an eligible run and no hold."""
-        sessions = self._context.store.queues.get_queued_sessions(
-            self.warm_agents.sessions(), self._context.epochs.current()
-        )
-        return [queued for queued in sessions if queued.ready_class is not None and not queued.holds]
+        return list_ready_sessions(self.warm_agents, self._store, self._epochs)
 
     def _evict_blocked(self, now: float, window: float) -> None:
         """Evict agents whose runs stay queued although slots are idle."""

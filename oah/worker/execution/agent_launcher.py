@@ -28,8 +28,8 @@ from oah.ports.homes import PreparedHome
 from oah.ports.store.protocol import RunStore
 from oah.ports.store.runs.resume_state import ConversationStore, OpenedAgent
 from oah.ports.telemetry import Telemetry
-from oah.worker.context import ProfileRules
 from oah.worker.execution.access import Access
+from oah.worker.rules import ProfileRules
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import CLOSE_GRACE, WarmAgents

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from oah.core.model.dispatch.breaker import Circuit, CircuitKind, Failure
+from oah.core.model.ids import WorkerId
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.runs.error_owners import Fault, Need, Owner, get_fault
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
@@ -17,10 +19,15 @@ from oah.core.policy.dispatch.breaker import Withdrawal, may_move
 from oah.core.policy.dispatch.circuits import find_provider_circuit, find_repository_circuit, find_worker_circuit
 from oah.errors import OahError
 from oah.ports.agent import TurnResult, TurnStatus
+from oah.ports.store.protocol import Store
 from oah.ports.store.types import StartedRun
-from oah.worker.context import WorkerContext
+from oah.services.recovery.recover import RecoverOwners
+from oah.worker.avoided_work import AvoidedWork
+from oah.worker.broken_profiles import BrokenProfiles
 from oah.worker.execution.program_breaker import ProgramBreaker
 from oah.worker.execution.worker_breakers import WorkerBreakers
+from oah.worker.lane_selection import LaneSelection
+from oah.worker.rules import ProfileRules, WorkerRules
 
 log = logging.getLogger(__name__)
 
@@ -49,14 +56,21 @@ def extend_reach(earlier: Reach, turn: Turn, result: TurnResult, *, has_model: b
     return Reach.NO_RESPONSE if has_model else Reach.UNKNOWN
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Breakers:
     """Reports the outcomes of a worker's attempts to the circuit breakers.
 
     A slot's thread calls it before the slot is freed, so that the next start sees the result.
     """
 
-    context: WorkerContext
+    avoided: AvoidedWork
+    broken_profiles: BrokenProfiles
+    profile: Callable[[str], ProfileRules]
+    recover: RecoverOwners
+    rules: WorkerRules
+    serving: LaneSelection
+    store: Store
+    worker_id: WorkerId
     programs: ProgramBreaker
     own: WorkerBreakers
 
@@ -65,7 +79,7 @@ class Breakers:
 
         Returns False if a store is unavailable, so the outcome stands.
         """
-        if not self.context.rules.breaker_delay:
+        if not self.rules.breaker_delay:
             return False
         error = outcome.error if outcome.status is RunStatus.FAILED else None
         try:
@@ -77,20 +91,20 @@ class Breakers:
 
     def finish_return(self, started: StartedRun) -> None:
         """Keep a released run from preferring a faulty worker's host. Call this after its files are saved."""
-        if self.context.avoided.claims or self.context.broken_profiles.entries:
+        if self.avoided.claims or self.broken_profiles.entries:
             try:
-                self.context.store.conversations.end_preferences([started.session.id])
+                self.store.conversations.end_preferences([started.session.id])
             except OahError as problem:
                 log.warning("run %s: cannot end its preference for this host: %s", started.run.id, problem)
 
     def _move(self, started: StartedRun, withdrawal: Withdrawal) -> bool:
-        store = self.context.store
+        store = self.store
         home = store.sessions.get_session(started.session.id, None).home
         if home is not None and home.mode is HomeMode.ARCHIVED:  # This attempt's files are saved before the run leaves.
             home = started.session.home
         is_pinned = home is not None and home.pinned_location is not None
         earlier = [each.outcome for each in store.runs.list_attempts(started.run.id)[:-1]]
-        is_single_use = self.context.use is not None
+        is_single_use = self.serving.use is not None
         return may_move(started.run, earlier, withdrawal, is_pinned=is_pinned, is_single_use=is_single_use)
 
     def _record_success(self, started: StartedRun, outcome: Outcome, reach: Reach) -> None:
@@ -99,13 +113,13 @@ class Breakers:
         is_tasks_failure = outcome.status is RunStatus.FAILED and fault and fault.owner is Owner.TASK
         circuits: list[Circuit | None] = []
         if reach is Reach.MODEL or is_completed or is_tasks_failure:
-            circuits.append(find_worker_circuit(started.session, self.context.worker_id))
+            circuits.append(find_worker_circuit(started.session, self.worker_id))
         if reach is Reach.MODEL and not (fault and fault.circuit is CircuitKind.PROVIDER):
             circuits.append(self._find_circuit(started.session, CircuitKind.PROVIDER))
         if is_completed:
             circuits.append(self._find_circuit(started.session, CircuitKind.REPOSITORY))
         if circuits and started.run.started_at is not None:
-            self.context.store.breakers.record_success(list(filter(None, circuits)), started.run.started_at)
+            self.store.breakers.record_success(list(filter(None, circuits)), started.run.started_at)
 
     def _record_failure(self, started: StartedRun, error: RunError, reach: Reach) -> bool:
         """Count a failure against this worker if a broken host would explain it, and against the system that it names.
@@ -121,8 +135,8 @@ class Breakers:
         if dependency and fault.circuit is CircuitKind.REPOSITORY and reach is Reach.NO_INPUT:
             dependency = replace(dependency, secrets=dependency.secrets[:1])  # A clone uses no token for the API.
         is_moved = is_outdone = False
-        if _may_be_hosts_fault(fault, reach) and self.context.use is None:  # A single-use worker has no history.
-            circuit = find_worker_circuit(started.session, self.context.worker_id)
+        if _may_be_hosts_fault(fault, reach) and self.serving.use is None:  # A single-use worker has no history.
+            circuit = find_worker_circuit(started.session, self.worker_id)
             circuit = replace(circuit, secrets=dependency.secrets) if dependency else circuit
             failure = self._describe_failure(started, circuit, error, reach)
             has_limit = bool(started.run.deadline_at or started.run.parent_run_id)
@@ -130,10 +144,7 @@ class Breakers:
             is_moved = withdrawal is not Withdrawal.NONE and failure.is_repeatable and self._move(started, withdrawal)
         if not dependency or is_outdone:
             return is_moved
-        return (
-            self.context.store.breakers.record_failure(self._describe_failure(started, dependency, error, reach))
-            or is_moved
-        )
+        return self.store.breakers.record_failure(self._describe_failure(started, dependency, error, reach)) or is_moved
 
     def _describe_failure(self, started: StartedRun, circuit: Circuit, error: RunError, reach: Reach) -> Failure:
         assert started.run.started_at is not None
@@ -145,20 +156,20 @@ class Breakers:
             started_at=started.run.started_at,
             is_repeatable=self._is_repeatable(started, reach),
             follows_work=circuit.kind is CircuitKind.REPOSITORY and reach is not Reach.NO_INPUT,
-            max_delay=self.context.rules.breaker_delay,
+            max_delay=self.rules.breaker_delay,
         )
 
     def _is_repeatable(self, started: StartedRun, reach: Reach) -> bool:
         """Return whether an attempt had no effect. Under the recovery strategy `fail`, no agent gets an input twice."""
         if reach is not Reach.NO_RESPONSE:
             return reach is Reach.NO_INPUT
-        owners = self.context.store.owners.get_owners([started.session.id])
-        return not any(map(self.context.recover.fails_lost_runs, owners))
+        owners = self.store.owners.get_owners([started.session.id])
+        return not any(map(self.recover.fails_lost_runs, owners))
 
     def _find_circuit(self, session: Session, kind: CircuitKind) -> Circuit | None:
         if kind is CircuitKind.REPOSITORY:
             return find_repository_circuit(session)
-        profile = self.context.profile(session.lane.profile)
+        profile = self.profile(session.lane.profile)
         return find_provider_circuit(session, profile.provider or ProviderRules()) if profile.has_model else None
 
 

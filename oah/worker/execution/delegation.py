@@ -43,12 +43,12 @@ from oah.ports.store.protocol import RunStore
 from oah.ports.telemetry import Telemetry
 from oah.ports.workdir import LocalDirectories
 from oah.services.delegation.holds import HoldReporter
-from oah.worker.context import ProfileRules
 from oah.worker.execution.agent_launcher import NO_PROJECT
 from oah.worker.execution.endings import StepFailed
 from oah.worker.execution.secrets import mask_question
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import AttemptControl
+from oah.worker.rules import ProfileRules
 
 log = logging.getLogger(__name__)
 

@@ -13,14 +13,17 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from oah.core.model.ids import SessionId
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.runs.hook import Hook, HookSubject, HookTrigger
 from oah.core.model.runs.run import Outcome, RunStatus
 from oah.errors import OahError, Unavailable
-from oah.ports.hooks import HookResult
-from oah.ports.store.protocol import RunTransitionResult
+from oah.ports.hooks import HookCaller, HookResult
+from oah.ports.store.protocol import RunTransitionResult, Store
+from oah.ports.telemetry import Telemetry
 from oah.runtime.threads import start_thread
-from oah.worker.context import WorkerContext
+from oah.worker.rules import ProfileRules
+from oah.worker.served_pools import ServedPools
 from oah.worker.state.assignments import Assignment, FinishedAttempt
 
 log = logging.getLogger(__name__)
@@ -35,8 +38,25 @@ MAX_NOTICE_ATTEMPTS = 5
 class HookRunner:
     """Thread-safe runner for lifecycle hooks."""
 
-    def __init__(self, context: WorkerContext, *, on_events: Callable[[Sequence[tuple[SessionId, int]]], None]) -> None:
-        self._context = context
+    def __init__(
+        self,
+        *,
+        hook_caller: HookCaller,
+        lanes: tuple[Lane, ...],
+        profile: Callable[[str], ProfileRules],
+        served_pools: ServedPools | None,
+        store: Store,
+        telemetry: Telemetry,
+        worker_id: WorkerId,
+        on_events: Callable[[Sequence[tuple[SessionId, int]]], None],
+    ) -> None:
+        self._hook_caller = hook_caller
+        self._lanes = lanes
+        self._profile = profile
+        self._served_pools = served_pools
+        self._store = store
+        self._telemetry = telemetry
+        self._worker_id = worker_id
         self._lock = threading.Lock()
         self._queue: queue.Queue[Callable[[], None]] = queue.Queue(MAX_QUEUED_CALLS)
         self._threads = 0
@@ -61,14 +81,14 @@ class HookRunner:
     def after_run(self, item: FinishedAttempt, after: RunTransitionResult) -> None:
         """Queue the `after_run` hooks, and the final-status hooks unless the run will be retried."""
         assignment = item.assignment
-        if assignment is not None and self._context.profile(assignment.started.session.lane.profile).hooks:
+        if assignment is not None and self._profile(assignment.started.session.lane.profile).hooks:
             self._queue_end(_identify(assignment), item.settlement.outcome, will_retry=after.status is RunStatus.QUEUED)
 
     def take_owed(self) -> None:
         """Queue the hooks of runs that ended in their sleep, while the queue has room. Raises Unavailable."""
-        commands = self._context.store.commands
-        pools = self._context.served_pools
-        lanes = self._context.lanes if pools is None else pools.lanes
+        commands = self._store.commands
+        pools = self._served_pools
+        lanes = self._lanes if pools is None else pools.lanes
         while (pools is None or lanes) and self._queue.qsize() < MAX_QUEUED_CALLS // 4:
             batch = commands.take_owed_hooks(lanes, limit=THREADS)
             if not batch:
@@ -96,7 +116,7 @@ class HookRunner:
             self._queue_hooks(subject, ended, facts)
 
     def _select_hooks(self, subject: HookSubject, when: HookTrigger) -> list[Hook]:
-        hooks = self._context.profile(subject.lane.profile).hooks
+        hooks = self._profile(subject.lane.profile).hooks
         return [hook for hook in hooks if when in hook.when]
 
     def _queue_hooks(self, subject: HookSubject, when: HookTrigger, more: Mapping[str, str]) -> None:
@@ -108,18 +128,18 @@ class HookRunner:
 
             if not self._submit(act):
                 log.warning("dropping hook %s for %s: the hook queue is full", hook.name, when)
-                self._context.telemetry.count("oah_hooks_total", when=when.value, outcome="dropped")
+                self._telemetry.count("oah_hooks_total", when=when.value, outcome="dropped")
 
     def _call(self, hook: Hook, facts: Mapping[str, str], stop: Callable[[], bool]) -> HookResult:
         try:
-            return self._context.hook_caller.call(hook, facts, stop=stop)
+            return self._hook_caller.call(hook, facts, stop=stop)
         except Exception as error:
             log.exception("hook %s", hook.name)
             return HookResult("not_started", repr(error), timedelta(0))
 
     def _record_result(self, subject: HookSubject, when: HookTrigger, hook: Hook, answer: HookResult) -> None:
         outcome = "ok" if answer.reason is None else "timeout" if answer.reason == "timeout" else "failed"
-        self._context.telemetry.count("oah_hooks_total", when=when.value, outcome=outcome)
+        self._telemetry.count("oah_hooks_total", when=when.value, outcome=outcome)
         if answer.reason is None or answer.reason == "interrupted":
             return
         log.warning("hook %s at %s: %s (%s)", hook.name, when, answer.reason, answer.message)
@@ -137,9 +157,7 @@ class HookRunner:
     def _write_notice(self, subject: HookSubject, data: Mapping[str, Any]) -> None:
         for _ in range(MAX_NOTICE_ATTEMPTS):
             try:
-                number = self._context.store.steps.record_hook_notice(
-                    subject.session_id, subject.run_id, subject.attempt, data
-                )
+                number = self._store.steps.record_hook_notice(subject.session_id, subject.run_id, subject.attempt, data)
             except Unavailable:
                 threading.Event().wait(1.0)
                 continue
@@ -160,7 +178,7 @@ class HookRunner:
             "attempt": str(subject.attempt),
             "agent": subject.lane.profile,
             "pool": subject.lane.pool,
-            "worker_id": self._context.worker_id,
+            "worker_id": self._worker_id,
         }
 
     # --- threads ---

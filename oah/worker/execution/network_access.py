@@ -21,11 +21,11 @@ from oah.core.policy.isolation.hosts import Endpoint, HostLimits, Hosts
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.errors import AgentError, NotFound
 from oah.ports.proxy import Proxy
-from oah.ports.store.protocol import StartedRun
+from oah.ports.store.protocol import StartedRun, Store
 from oah.services.repositories.definitions import read_repository
 from oah.services.runs.lineage import read_parent_session
-from oah.worker.context import WorkerContext
 from oah.worker.execution.provider_access import ProxiedEnvironment
+from oah.worker.rules import ProfileRules
 from oah.worker.state.session_network import SessionNetwork
 
 
@@ -47,8 +47,21 @@ class Networks:
 class NetworkAccess:
     """Computes the allowed hosts of each attempt. Called from slot threads."""
 
-    def __init__(self, context: WorkerContext, start_proxy: Callable[[], Proxy]) -> None:
-        self._context = context
+    def __init__(
+        self,
+        start_proxy: Callable[[], Proxy],
+        *,
+        api_url: Callable[[], str | None],
+        has_private_networks: bool,
+        nats_url: str | None,
+        profile: Callable[[str], ProfileRules],
+        store: Store,
+    ) -> None:
+        self._api_url = api_url
+        self._has_private_networks = has_private_networks
+        self._nats_url = nats_url
+        self._profile = profile
+        self._store = store
         self._start_proxy = start_proxy
 
     def restrict(self, started: StartedRun, proxied: ProxiedEnvironment) -> Networks | None:
@@ -58,13 +71,13 @@ class NetworkAccess:
             AgentError: `hosts_unenforceable`, or `hosts_forbidden` if the session's provider is not allowed.
             Unavailable: If a list cannot be read.
         """
-        context, session = self._context, started.session
-        if context.profile(session.lane.profile).home is None:  # The profile starts no program.
+        session = started.session
+        if self._profile(session.lane.profile).home is None:  # The profile starts no program.
             return None
         inherited = self._inherit(session, self._read_workspace_list(started))
         if (own := session.options.get("allowed_hosts")) is None and inherited.agent is None:
             return None
-        if not context.has_private_networks:
+        if not self._has_private_networks:
             raise AgentError(
                 "the session has allowed_hosts, but this worker cannot create a network namespace",
                 code="hosts_unenforceable",
@@ -72,7 +85,7 @@ class NetworkAccess:
             )
         limits = inherited.narrowed(own, self._read_setup_hosts(session))
         listed = hosts.expand(limits.agent or ())
-        services = {hosts.find_endpoint(url) for url in (context.api_url(), context.nats_url)}
+        services = {hosts.find_endpoint(url) for url in (self._api_url(), self._nats_url)}
         # The stored option `INHERITED_HOSTS` shows that a parent limited the list. It is needed because the parent may
         # be unknown: a fork has no link to it, and retention may have deleted it.
         # A lead's child has only variables that the lead's creator chose.
@@ -88,10 +101,10 @@ class NetworkAccess:
     def _read_workspace_list(self, started: StartedRun) -> Hosts:
         if not started.workspace_has_host_list:
             return None
-        return self._context.store.access.get_workspace(started.session.workspace_id).allowed_hosts
+        return self._store.access.get_workspace(started.session.workspace_id).allowed_hosts
 
     def _inherit(self, session: Session, workspace_list: Hosts) -> HostLimits:
-        store, limits = self._context.store, HostLimits(workspace_list, workspace_list)
+        store, limits = self._store, HostLimits(workspace_list, workspace_list)
         # Retention may have deleted an ancestor. The session's own list was derived from that ancestor's list.
         with suppress(NotFound):
             while session.parent_run_id is not None:
@@ -101,7 +114,7 @@ class NetworkAccess:
         return limits
 
     def _read_setup_hosts(self, session: Session) -> Sequence[str]:
-        repository = read_repository(self._context.store.repositories, session)
+        repository = read_repository(self._store.repositories, session)
         return () if repository is None else repository.setup_hosts
 
     def _find_provider(
@@ -112,7 +125,7 @@ class NetworkAccess:
         A session must not use its base URL to get around a list that it inherited. Unless `is_chosen_freely`, the
         provider must therefore be the profile's default or be on the list. Raises AgentError `hosts_forbidden`.
         """
-        rules = self._context.profile(session.lane.profile).provider
+        rules = self._profile(session.lane.profile).provider
         if rules is None or proxied.has_bound_provider:
             return None
         own = resolve_provider(rules, {})

@@ -10,11 +10,14 @@ from dataclasses import replace
 
 from oah.core.model.dispatch.breaker import WorkerFault
 from oah.core.model.dispatch.lane import Lane
+from oah.core.model.ids import WorkerId
 from oah.core.model.runs.run import RunError
 from oah.core.policy.dispatch.breaker import CHECK_INTERVAL, Withdrawal, choose_withdrawal
 from oah.errors import Unavailable
-from oah.worker.broken_profiles import BrokenProfile
-from oah.worker.context import WorkerContext
+from oah.ports.broker.protocol import Broker
+from oah.ports.clock import Clock
+from oah.worker.broken_profiles import BrokenProfile, BrokenProfiles
+from oah.worker.rules import WorkerRules
 
 log = logging.getLogger(__name__)
 
@@ -27,9 +30,27 @@ class ProgramBreaker:
     Thread-safe. A slot waits for the check of its own failure, so that it cannot fail further runs meanwhile.
     """
 
-    def __init__(self, context: WorkerContext, *, on_change: Callable[[], None]) -> None:
-        self._context = context
-        self._broken = context.broken_profiles
+    def __init__(
+        self,
+        *,
+        broken_profiles: BrokenProfiles,
+        broker: Broker,
+        clock: Clock,
+        find_start_fault: Callable[[str, str], str | None],
+        place: str | None,
+        pool: str,
+        rules: WorkerRules,
+        worker_id: WorkerId,
+        on_change: Callable[[], None],
+    ) -> None:
+        self._broker = broker
+        self._clock = clock
+        self._find_start_fault = find_start_fault
+        self._place = place
+        self._pool = pool
+        self._rules = rules
+        self._worker_id = worker_id
+        self._broken = broken_profiles
         self._on_change = on_change
         self._lock = threading.Lock()
         self._is_check_requested = threading.Event()
@@ -58,14 +79,14 @@ class ProgramBreaker:
                 self._store(profile, self._review(profile, self._broken.entries[profile], is_requested=is_requested))
 
     def _find_fault(self, profile: str, error: RunError) -> BrokenProfile | None:
-        clock = self._context.clock
+        clock = self._clock
         cleared_error, until = self._cleared.get(profile, (None, 0.0))
         if cleared_error == error and clock.monotonic() < until:
             return None
         withdrawal = self._read_peers(profile)
         if withdrawal is Withdrawal.NONE:
             return None
-        reason = self._context.find_start_fault(profile, error.code)
+        reason = self._find_start_fault(profile, error.code)
         now = clock.monotonic()
         if reason is None:
             self._cleared[profile] = (error, now + _CHECK_SECONDS)
@@ -74,24 +95,23 @@ class ProgramBreaker:
         return BrokenProfile(fault=fault, withdrawal=withdrawal, peer_seen_at=now, next_check_at=now + _CHECK_SECONDS)
 
     def _review(self, profile: str, entry: BrokenProfile, *, is_requested: bool) -> BrokenProfile | None:
-        now = self._context.clock.monotonic()
+        now = self._clock.monotonic()
         if is_requested or now >= entry.next_check_at:
-            if self._context.find_start_fault(profile, entry.fault.code) is None:
+            if self._find_start_fault(profile, entry.fault.code) is None:
                 return None
             entry = replace(entry, next_check_at=now + _CHECK_SECONDS)
         with contextlib.suppress(Unavailable):
             withdrawal = self._read_peers(profile)
             if withdrawal is Withdrawal.NONE:
                 # The registry is also empty for a short time after Redis has lost its data.
-                is_alone = now - entry.peer_seen_at > self._context.rules.lease.total_seconds()
+                is_alone = now - entry.peer_seen_at > self._rules.lease.total_seconds()
                 return replace(entry, withdrawal=withdrawal) if is_alone else entry
             entry = replace(entry, withdrawal=withdrawal)
         return replace(entry, peer_seen_at=now)
 
     def _read_peers(self, profile: str) -> Withdrawal:
-        context = self._context
-        workers = context.broker.list_recent_workers()
-        return choose_withdrawal(Lane(context.pool, profile), context.worker_id, context.place, workers)
+        workers = self._broker.list_recent_workers()
+        return choose_withdrawal(Lane(self._pool, profile), self._worker_id, self._place, workers)
 
     def _store(self, profile: str, entry: BrokenProfile | None) -> None:
         before = self._broken.get_withdrawal(profile)

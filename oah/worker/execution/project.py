@@ -28,10 +28,10 @@ from oah.ports.telemetry import Telemetry
 from oah.services.repositories.attempt import retry
 from oah.services.repositories.definitions import StoredDefinitions
 from oah.services.repositories.workflow import RepositoryWorkflow
-from oah.worker.context import ProfileRules
 from oah.worker.execution.agent_launcher import ProjectLaunch
 from oah.worker.execution.endings import describe_error
 from oah.worker.execution.repository_tools import RepositoryTools
+from oah.worker.rules import ProfileRules
 
 T = TypeVar("T")
 MIRROR_FAILURES = "oah_repository_mirror_failures_total"

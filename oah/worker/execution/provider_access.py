@@ -8,7 +8,7 @@ covers a warm agent between its runs.
 from __future__ import annotations
 
 import threading
-from collections.abc import Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
 
 from oah.core.model.ids import SessionId
@@ -28,12 +28,15 @@ from oah.core.policy.providers.proxy_routes import (
 from oah.core.policy.providers.resolution import Provider, resolve_provider
 from oah.core.policy.providers.usage_limits import find_reached_limit
 from oah.errors import AgentError
-from oah.ports.proxy import Proxy, Ticket, format_placeholder
-from oah.ports.secrets import ResolvedSecret
-from oah.ports.store.protocol import RunFence, StartedRun
-from oah.worker.context import WorkerContext
+from oah.ports.clock import Clock, Ids
+from oah.ports.outcome_spool import OutcomeSpool
+from oah.ports.proxy import Proxy, Ticket, TicketOffice, format_placeholder
+from oah.ports.secrets import ResolvedSecret, Secrets
+from oah.ports.store.protocol import RunFence, StartedRun, Store
+from oah.ports.telemetry import Telemetry
 from oah.worker.execution.secrets import Variables
 from oah.worker.execution.tool_access import ToolAccess
+from oah.worker.rules import ProfileRules
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.provider_requests import ProviderRequests, Route
 
@@ -64,10 +67,30 @@ class _SessionRoutes:
 class ProviderAccess:
     """Issues placeholders to slot threads. For each request, gives the proxy a `Ticket` that admits and meters it."""
 
-    def __init__(self, context: WorkerContext, table: LeaseTable) -> None:
-        self._context = context
+    def __init__(
+        self,
+        table: LeaseTable,
+        *,
+        api_url: Callable[[], str | None],
+        clock: Clock,
+        ids: Ids,
+        outcomes: OutcomeSpool,
+        profile: Callable[[str], ProfileRules],
+        secrets: Secrets,
+        start_proxy: Callable[[TicketOffice], Proxy] | None,
+        store: Store,
+        telemetry: Telemetry,
+    ) -> None:
+        self._clock = clock
+        self._ids = ids
+        self._outcomes = outcomes
+        self._profile = profile
+        self._secrets = secrets
+        self._start_proxy = start_proxy
+        self._store = store
+        self._telemetry = telemetry
         self._table = table
-        self.tools = ToolAccess(context, table)
+        self.tools = ToolAccess(table, api_url=api_url, ids=ids, profile=profile)
         self._starting = threading.Lock()
         self._proxy: Proxy | None = None
         self._lock = threading.Lock()
@@ -89,7 +112,7 @@ class ProviderAccess:
         """
         session = started.session
         bound = variables.bound
-        rules = self._context.profile(session.lane.profile).provider
+        rules = self._profile(session.lane.profile).provider
         if rules is None and not bound and not _has_own_limit(started):
             return ProxiedEnvironment(variables.env, variables.mask)
         needs_limits = rules is not None or _has_own_limit(started)
@@ -129,7 +152,7 @@ class ProviderAccess:
 
     def get_rules(self, session: Session) -> ProviderRules:
         """Return the ways in which the session's program can reach a model."""
-        return self._context.profile(session.lane.profile).provider or ProviderRules()
+        return self._profile(session.lane.profile).provider or ProviderRules()
 
     def stop(self) -> None:
         """Stop the proxy, if it was started."""
@@ -151,7 +174,7 @@ class ProviderAccess:
         session = started.session
         if not (rules.pins_provider and has_own_settings and session.session_ref):
             return False
-        if self._context.store.usage.has_limited_run(session.id):
+        if self._store.usage.has_limited_run(session.id):
             return True
         if _has_own_limit(started) and session.usage:
             message = f"the conversation uses the provider in {rules.settings_variable}, and cannot move to the proxy"
@@ -161,7 +184,7 @@ class ProviderAccess:
     def _check_limits(self, started: StartedRun, provider: Provider) -> bool:
         """Return whether a limit on tokens or cost applies. Raises AgentError if it is reached or unenforceable."""
         run, session = started.run, started.session
-        limits = self._context.store.usage.list_limits(run.id, session.workspace_id)
+        limits = self._store.usage.list_limits(run.id, session.workspace_id)
         if not limits:
             return False
         if reason := explain_unmetered(session.lane.profile, provider):
@@ -181,7 +204,7 @@ class ProviderAccess:
         earlier: _SessionRoutes | None,
     ) -> _SessionRoutes:
         kept = {} if earlier is None else earlier.placeholders
-        placeholders = {name: kept.get(name) or format_placeholder(self._context.ids.nonce()) for name in plan.origins}
+        placeholders = {name: kept.get(name) or format_placeholder(self._ids.nonce()) for name in plan.origins}
         routes = {
             placeholders[name]: Route(
                 origin, bound[name].value.strip(), bound[name].name, is_model=name in provider.keys
@@ -198,18 +221,17 @@ class ProviderAccess:
         """Return the attempt's meter, which all of its agents share."""
         if earlier is not None and earlier.requests.fence == fence:
             return earlier.requests
-        context = self._context
         return ProviderRequests(
-            context.store.usage,
-            context.outcomes,
-            context.secrets,
-            context.clock,
+            self._store.usage,
+            self._outcomes,
+            self._secrets,
+            self._clock,
             fence,
             started.session.workspace_id,
             limited=limited,
             has_model=plan.model_path is not None,
             unreported_cost=0 if earlier is None else earlier.requests.unreported_cost,
-            telemetry=context.telemetry,
+            telemetry=self._telemetry,
         )
 
     def _replace(self, session_id: SessionId, routing: _SessionRoutes | None) -> None:
@@ -226,9 +248,9 @@ class ProviderAccess:
         """Return the proxy, and start it if necessary. Raises AgentError `proxy_failed`."""
         with self._starting:
             if self._proxy is None:
-                if self._context.start_proxy is None:
+                if self._start_proxy is None:
                     raise AgentError("this worker has no proxy", code="proxy_failed")
-                self._proxy = self._context.start_proxy(self._issue_ticket)
+                self._proxy = self._start_proxy(self._issue_ticket)
             return self._proxy
 
     def _issue_ticket(self, placeholders: Set[str]) -> Ticket | None:

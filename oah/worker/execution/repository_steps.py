@@ -43,7 +43,7 @@ from oah.services.repositories.script_passes import ScriptPasses
 from oah.services.repositories.sensitive_changes import SensitiveChanges
 from oah.services.repositories.workflow import RepositoryWorkflow
 from oah.worker.capacity.spare_keeper import SpareKeeper
-from oah.worker.context import ProfileRules, RepositoryAdapters
+from oah.worker.context import RepositoryAdapters
 from oah.worker.execution.agent_launcher import AgentLauncher, AttemptAgent, ProjectLaunch
 from oah.worker.execution.checkout_source import AttemptCheckoutSource
 from oah.worker.execution.endings import StepFailed, describe_error
@@ -54,6 +54,7 @@ from oah.worker.execution.reporter import AttemptReport
 from oah.worker.execution.repository_tools import RepositoryTools
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import AttemptControl
+from oah.worker.rules import ProfileRules
 
 log = logging.getLogger(__name__)
 

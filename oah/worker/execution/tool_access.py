@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Set
+from collections.abc import Callable, Set
 from dataclasses import dataclass
 from datetime import timedelta
 from urllib.parse import urlsplit
@@ -19,10 +19,11 @@ from oah.core.model.sessions.delegation import find_lead
 from oah.core.model.sessions.session import Session
 from oah.core.options import McpServer
 from oah.errors import AgentError
+from oah.ports.clock import Ids
 from oah.ports.proxy import Forward, Ticket, format_placeholder
 from oah.ports.store.types import RunFence
 from oah.services.access.run_keys import run_key
-from oah.worker.context import WorkerContext
+from oah.worker.rules import ProfileRules
 from oah.worker.state.lease_table import LeaseTable
 
 log = logging.getLogger(__name__)
@@ -31,19 +32,23 @@ log = logging.getLogger(__name__)
 class ToolAccess:
     """Issues the placeholders to slot threads, and tickets to the proxy."""
 
-    def __init__(self, context: WorkerContext, leases: LeaseTable) -> None:
-        self._context = context
+    def __init__(
+        self, leases: LeaseTable, *, api_url: Callable[[], str | None], ids: Ids, profile: Callable[[str], ProfileRules]
+    ) -> None:
+        self._api_url = api_url
+        self._ids = ids
+        self._profile = profile
         self._leases = leases
         self._lock = threading.Lock()
         self._fences: dict[str, RunFence] = {}
 
     def has_tools(self, session: Session) -> bool:
         """Return whether the session's agent gets the delegation tools. A child can also work without them."""
-        return find_lead(session) is not None and self._context.profile(session.lane.profile).takes_tools
+        return find_lead(session) is not None and self._profile(session.lane.profile).takes_tools
 
     def grant(self, fence: RunFence, proxy_url: str) -> tuple[McpServer, str]:
         """Return the MCP server and its placeholder, which stay the same during a lease. Raises AgentError."""
-        if (api_url := self._context.api_url()) is None:
+        if (api_url := self._api_url()) is None:
             raise AgentError("delegation needs the API's address", code="spawn_failed", hint="set OAH_API_URL")
         with self._lock:
             live = {
@@ -52,7 +57,7 @@ class ToolAccess:
                 if self._leases.find_token(each.session_id) == each.token
             }
             own = next((name for name, each in live.items() if each.session_id == fence.session_id), None)
-            placeholder = own or format_placeholder(self._context.ids.nonce())
+            placeholder = own or format_placeholder(self._ids.nonce())
             self._fences = {**live, placeholder: fence}
         url = f"{proxy_url}{urlsplit(api_url).path.rstrip('/')}/v1/mcp"
         return {"url": url, "headers": {"Authorization": f"Bearer {placeholder}"}}, placeholder
@@ -66,9 +71,9 @@ class ToolAccess:
         fence = self._fences.get(min(placeholders)) if len(placeholders) == 1 else None
         if fence is None:
             return None
-        api = urlsplit(self._context.api_url() or "")
+        api = urlsplit(self._api_url() or "")
         keys = dict.fromkeys(placeholders, run_key(fence))
-        return _ToolCall(fence.session_id, Forward(f"{api.scheme}://{api.netloc}", keys, self._context.ids.nonce()))
+        return _ToolCall(fence.session_id, Forward(f"{api.scheme}://{api.netloc}", keys, self._ids.nonce()))
 
 
 @dataclass(slots=True, eq=False)

@@ -6,9 +6,9 @@ import logging
 from collections.abc import Callable
 
 from oah.ports.store.protocol import StopRequest
+from oah.ports.telemetry import Telemetry
 from oah.runtime.threads import start_thread
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import WorkerContext
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.execution.hooks import HookRunner
 from oah.worker.state.assignments import LeaseLost
@@ -23,16 +23,16 @@ class LeaseLossHandler:
 
     def __init__(
         self,
-        context: WorkerContext,
         table: LeaseTable,
         slots: Slots,
         waiting: WaitingRuns,
         evictor: WarmAgentEvictor,
         hooks: HookRunner,
         *,
+        telemetry: Telemetry,
         poll_waiting: Callable[[], None],
     ) -> None:
-        self._context = context
+        self._telemetry = telemetry
         self._table = table
         self._slots = slots
         self._waiting = waiting
@@ -44,7 +44,7 @@ class LeaseLossHandler:
         """Close the agents of sessions that this worker no longer owns, without recording outcomes."""
         ids = {(entry.session_id, entry.token) for entry in entries}
         log.warning("sessions lost: %s", ", ".join(sorted(session for session, _ in ids)))
-        self._context.telemetry.count("oah_leases_lost_total", len(ids), how="told")
+        self._telemetry.count("oah_leases_lost_total", len(ids), how="told")
         for assignment in self._slots.working:
             if (assignment.fence.session_id, assignment.fence.token) in ids:
                 assignment.stop(LeaseLost())

@@ -12,11 +12,15 @@ import threading
 from collections.abc import Callable
 from typing import Protocol
 
-from oah.core.model.ids import ClaimToken, EpochId, SessionId
+from oah.core.model.ids import ClaimToken, EpochId, SessionId, WorkerId
 from oah.errors import EpochMismatch, LeaseError, Unavailable
-from oah.ports.broker.protocol import HeldLease, RenewalStatus, RenewReply, RestoreRequest
-from oah.ports.store.protocol import StopRequest
-from oah.worker.context import WorkerContext
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.broker.protocol import Broker, HeldLease, RenewalStatus, RenewReply, RestoreRequest
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import StopRequest, Store
+from oah.ports.telemetry import Telemetry
+from oah.ports.terminal import AgentHost
+from oah.worker.rules import WorkerRules
 from oah.worker.state.lease_table import LeaseEntry, LeaseTable
 
 log = logging.getLogger(__name__)
@@ -28,31 +32,34 @@ _IDLE_PASSES = 15
 class HealthMonitor:
     """Checks that the main loop and PTY host are healthy enough to keep confirming leases."""
 
-    def __init__(self, context: WorkerContext) -> None:
-        self._context = context
+    def __init__(self, *, agent_host: AgentHost, clock: Clock, rules: WorkerRules, telemetry: Telemetry) -> None:
+        self._agent_host = agent_host
+        self._clock = clock
+        self._rules = rules
+        self._telemetry = telemetry
         self._lock = threading.Lock()
         self._requested_at: dict[str, float] = {}
         self._overdue_at: dict[str, float] = {}
         """When each witness first found the host's acknowledgement overdue."""
         self._unconfirmed_since: dict[str, float] = {}
-        self._progress_at = self._checked_at = context.clock.boottime()
+        self._progress_at = self._checked_at = clock.boottime()
         self.stopped = False
 
     def report_progress(self) -> None:
         """Record that the main loop is making progress."""
-        self._progress_at = self._context.clock.boottime()
+        self._progress_at = self._clock.boottime()
 
     def report_confirmed(self, witness: str) -> None:
         """Record that a renewal or mark succeeded, or that there was nothing to confirm."""
         self._unconfirmed_since.pop(witness, None)
-        self._context.telemetry.gauge("oah_witness_age_seconds", 0.0, witness=witness)
+        self._telemetry.gauge("oah_witness_age_seconds", 0.0, witness=witness)
 
     def check(self, witness: str) -> bool:
         """Check health before a renewal or mark. Return False if it must be skipped."""
-        now = self._context.clock.boottime()
+        now = self._clock.boottime()
         age = now - self._unconfirmed_since.setdefault(witness, now)
-        self._context.telemetry.gauge("oah_witness_age_seconds", age, witness=witness)
-        rules, host = self._context.rules, self._context.agent_host
+        self._telemetry.gauge("oah_witness_age_seconds", age, witness=witness)
+        rules, host = self._rules, self._agent_host
         self._discount_suspension(now)
         if now - self._progress_at > rules.lease.total_seconds() / 2:
             if host.live_agent_ids():
@@ -69,7 +76,7 @@ class HealthMonitor:
         A response must be one renewal period late, and still be missing half a period after that was noticed.
         The second wait is needed because the whole machine may have been paused during the first.
         """
-        host, period = self._context.agent_host, self._context.rules.period.total_seconds()
+        host, period = self._agent_host, self._rules.period.total_seconds()
         with self._lock:
             requested_at = self._requested_at.get(witness)
             if requested_at is None or not host.live_agent_ids() or host.responded_at() >= requested_at:
@@ -81,7 +88,7 @@ class HealthMonitor:
     def _discount_suspension(self, now: float) -> None:
         """Restart the hang timers if the renewal and mark threads have also been stopped, as when the machine slept."""
         with self._lock:
-            if now - self._checked_at > 2 * self._context.rules.period.total_seconds():
+            if now - self._checked_at > 2 * self._rules.period.total_seconds():
                 self._progress_at = now
                 self._requested_at.clear()
             self._checked_at = now
@@ -91,9 +98,26 @@ class LeaseRenewer:
     """Renews the worker's Redis leases and handles those reported as lost."""
 
     def __init__(
-        self, context: WorkerContext, table: LeaseTable, health: HealthMonitor, *, refresh_deadlines: Callable[[], None]
+        self,
+        table: LeaseTable,
+        health: HealthMonitor,
+        *,
+        agent_host: AgentHost,
+        clock: Clock,
+        epochs: EpochSource,
+        rules: WorkerRules,
+        telemetry: Telemetry,
+        witness_broker: Broker,
+        worker_id: WorkerId,
+        refresh_deadlines: Callable[[], None],
     ) -> None:
-        self._context = context
+        self._agent_host = agent_host
+        self._clock = clock
+        self._epochs = epochs
+        self._rules = rules
+        self._telemetry = telemetry
+        self._witness_broker = witness_broker
+        self._worker_id = worker_id
         self._table = table
         self._health = health
         self._refresh_deadlines = refresh_deadlines
@@ -121,7 +145,7 @@ class LeaseRenewer:
         if not has_work and self._passes % _IDLE_PASSES:
             self._health.report_confirmed("renew")
             return
-        sent_at = self._context.clock.boottime()
+        sent_at = self._clock.boottime()
         try:
             reply = self._renew(held, counter, pending)
         except EpochMismatch:
@@ -135,18 +159,16 @@ class LeaseRenewer:
 
     def _renew(self, held: list[HeldLease], counter: int, pending: list[ClaimToken]) -> RenewReply:
         try:
-            return self._send(self._context.epochs.current(), held, counter, pending)
+            return self._send(self._epochs.current(), held, counter, pending)
         except EpochMismatch:
-            return self._send(
-                self._context.epochs.refresh_for_renewal(self._context.witness_broker), held, counter, pending
-            )
+            return self._send(self._epochs.refresh_for_renewal(self._witness_broker), held, counter, pending)
 
     def _send(self, epoch: EpochId, held: list[HeldLease], counter: int, pending: list[ClaimToken]) -> RenewReply:
-        return self._context.witness_broker.renew(
+        return self._witness_broker.renew(
             epoch,
-            self._context.worker_id,
+            self._worker_id,
             held,
-            lease=self._context.rules.lease,
+            lease=self._rules.lease,
             counter=counter,
             pending=pending,
             agentless=[session for session in self._unknown_sessions if not self._table.has_session(session)],
@@ -163,7 +185,7 @@ class LeaseRenewer:
         if by_state[RenewalStatus.LOST]:
             self._table.flag_unconfirmed(by_state[RenewalStatus.LOST])
             self._refresh_deadlines()
-        self._context.agent_host.extend(self._table.deadlines())
+        self._agent_host.extend(self._table.deadlines())
         self._health.report_confirmed("renew")
 
     def _restore(self) -> None:
@@ -172,13 +194,13 @@ class LeaseRenewer:
         restores = [
             RestoreRequest(
                 session_id=e.session_id,
-                worker_id=self._context.worker_id,
+                worker_id=self._worker_id,
                 token=e.token,
                 parked=e.phase.parked,
                 lane=e.lane,
                 workspace_id=e.workspace_id,
                 ready_class=e.ready_class,
-                life=self._context.rules.lease,
+                life=self._rules.lease,
             )
             for e in entries
             if e.lane is not None and e.workspace_id is not None
@@ -186,13 +208,13 @@ class LeaseRenewer:
         if not restores:
             return
         try:
-            self._context.witness_broker.restore(self._context.epochs.current(), restores)
+            self._witness_broker.restore(self._epochs.current(), restores)
         except (LeaseError, Unavailable) as error:
             log.debug("cannot restore leases in Redis; retrying at the next renewal: %s", error)
 
     def _count(self, outcome: str, number: int) -> None:
         if number:
-            self._context.telemetry.count("oah_renewals_total", number, outcome=outcome)
+            self._telemetry.count("oah_renewals_total", number, outcome=outcome)
 
 
 class LossListener(Protocol):
@@ -207,13 +229,24 @@ class LivenessMarker:
 
     def __init__(
         self,
-        context: WorkerContext,
         table: LeaseTable,
         health: HealthMonitor,
         renew: LeaseRenewer,
         losses: LossListener,
+        *,
+        agent_host: AgentHost,
+        clock: Clock,
+        rules: WorkerRules,
+        store: Store,
+        telemetry: Telemetry,
+        worker_id: WorkerId,
     ) -> None:
-        self._context = context
+        self._agent_host = agent_host
+        self._clock = clock
+        self._rules = rules
+        self._store = store
+        self._telemetry = telemetry
+        self._worker_id = worker_id
         self._table = table
         self._health = health
         self._renewer = renew
@@ -224,28 +257,26 @@ class LivenessMarker:
         if not self._health.check("mark"):
             return
         view = self._table.mark_view()
-        begun_at = self._context.clock.boottime()
+        begun_at = self._clock.boottime()
         if not view:
             self._health.report_confirmed("mark")
             return
         try:
-            reply = self._context.store.attempts.mark(
-                self._context.worker_id, view, timeout=self._context.rules.period / 2
-            )
+            reply = self._store.attempts.mark(self._worker_id, view, timeout=self._rules.period / 2)
         except Unavailable:
-            self._context.telemetry.count("oah_marks_total", outcome="error")
+            self._telemetry.count("oah_marks_total", outcome="error")
             raise
         read = [pair for pair in view if pair[0] not in reply.unread]
         self._table.record_activity(reply.idle_for, begun_at=begun_at)
         to_restore, lost = self._table.apply_mark(read, reply.confirmed, begun_at=begun_at)
-        self._context.agent_host.extend(self._table.deadlines())
-        self._context.agent_host.confirm_mark(begun_boottime=begun_at)
-        self._context.telemetry.count("oah_marks_total", len(reply.confirmed), outcome="kept")
+        self._agent_host.extend(self._table.deadlines())
+        self._agent_host.confirm_mark(begun_boottime=begun_at)
+        self._telemetry.count("oah_marks_total", len(reply.confirmed), outcome="kept")
         self._health.report_confirmed("mark")
         if to_restore:
             self._renewer.restore(to_restore)
         if lost:
-            self._context.telemetry.count("oah_marks_total", len(lost), outcome="lost")
+            self._telemetry.count("oah_marks_total", len(lost), outcome="lost")
             self._losses.lost(lost)
         if reply.stops:
             self._losses.stop_runs(reply.stops)

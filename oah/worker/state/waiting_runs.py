@@ -19,13 +19,18 @@ from datetime import timedelta
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.run import ReadyClass
 from oah.core.model.runs.step import MESSAGE_WAIT
+from oah.core.policy.fleet.capacity import count_excess_waiting
 from oah.core.policy.fleet.waiting_charges import compute_charges
 from oah.errors import Conflict, LeaseError, NotFound
-from oah.ports.broker.protocol import EnsureRequest
+from oah.ports.broker.epochs import EpochSource
+from oah.ports.broker.protocol import Broker, EnsureRequest
+from oah.ports.clock import Clock
+from oah.ports.store.protocol import Store
 from oah.ports.store.runs.questions import TERMINAL_ACTOR
 from oah.ports.store.runs.steps import RunCaller
+from oah.ports.telemetry import Telemetry
 from oah.runtime.threads import start_thread
-from oah.worker.context import WorkerContext
+from oah.worker.rules import WorkerRules
 from oah.worker.state.assignments import Assignment, Sleep, SuspendedTurn
 from oah.worker.state.lease_table import LeaseTable
 
@@ -40,13 +45,23 @@ class WaitingRuns:
 
     def __init__(
         self,
-        context: WorkerContext,
         table: LeaseTable,
         *,
+        broker: Broker,
+        clock: Clock,
+        epochs: EpochSource,
+        rules: WorkerRules,
+        store: Store,
+        telemetry: Telemetry,
         finish: Callable[[Assignment], None],
         on_work_ready: Callable[[], None],
     ) -> None:
-        self._context = context
+        self._broker = broker
+        self._clock = clock
+        self._epochs = epochs
+        self._rules = rules
+        self._store = store
+        self._telemetry = telemetry
         self._table = table
         self._lock = threading.Lock()
         self._waiting: dict[SessionId, Assignment] = {}
@@ -164,9 +179,14 @@ class WaitingRuns:
         with self._lock:
             return {each.started.session.workspace_id for each in self._lent.values()}
 
+    def max_idle_slots(self) -> int:
+        """Return the most slots that could be idle at once for every workspace. Children may use all slots."""
+        excess = count_excess_waiting(self.load, self._rules.waiting)
+        return self._rules.slots - (0 if self.child_wait_count else excess)
+
     def compute_charges(self) -> dict[WorkspaceId, int]:
         """Return the idle slots that each workspace must leave free for its waiting runs, where there are any."""
-        limit = self._context.rules.waiting
+        limit = self._rules.waiting
         return compute_charges(self.count_by_workspace(), limit) if self.load > limit else {}
 
     def __len__(self) -> int:
@@ -179,7 +199,7 @@ class WaitingRuns:
         """End stopped runs and enqueue resumable ones. The loop retries on `Unavailable`."""
         with self._lock:
             waiting, lent = list(self._waiting.values()), list(self._lent.values())
-        self._context.telemetry.gauge("oah_worker_waiting", len(waiting) + len(lent))
+        self._telemetry.gauge("oah_worker_waiting", len(waiting) + len(lent))
         for assignment in waiting:
             if self._should_end(assignment):
                 self.end(assignment)
@@ -195,7 +215,7 @@ class WaitingRuns:
         agent = assignment.suspended.agent if assignment.suspended is not None else None
         if agent is None or not agent.is_alive():
             return True
-        left = assignment.time_until_deadline(self._context.clock)
+        left = assignment.time_until_deadline(self._clock)
         return left is not None and left <= timedelta(0)
 
     def _is_question_gone(self, assignment: Assignment) -> bool:
@@ -219,7 +239,7 @@ class WaitingRuns:
         self._off_screen.discard(fence.session_id)
         try:
             inside = RunCaller(fence.run_id, fence=fence, by=TERMINAL_ACTOR)
-            self._context.store.questions.answer_question(inside, suspended.number, "")
+            self._store.questions.answer_question(inside, suspended.number, "")
         except (Conflict, NotFound) as error:
             log.debug("run %s: %s", fence.run_id, error)  # a concurrent answer wins
         else:
@@ -255,14 +275,14 @@ class WaitingRuns:
     def _poll_resumable(self, waiting: list[Assignment]) -> None:
         """Enqueue the runs that have an answer or no unfinished children."""
         by_run = {each.fence.run_id: each for each in waiting}
-        steps = self._context.store.steps.get_open_waits(list(by_run))
+        steps = self._store.steps.get_open_waits(list(by_run))
         parents = [
             run_id for run_id, step in steps.items() if "children" in step.data and MESSAGE_WAIT not in step.data
         ]
         children_done = (
-            set(parents) - self._context.store.child_runs.filter_runs_with_live_children(parents) if parents else set()
+            set(parents) - self._store.child_runs.filter_runs_with_live_children(parents) if parents else set()
         )
-        now = self._context.clock.monotonic()
+        now = self._clock.monotonic()
         due: list[Assignment] = []
         with self._lock:
             for run_id, step in steps.items():
@@ -281,9 +301,9 @@ class WaitingRuns:
         for assignment in due:
             session = assignment.started.session
             entries.append(EnsureRequest(session.id, session.lane, session.workspace_id, ReadyClass.RESUME))
-        epochs = self._context.epochs
+        epochs = self._epochs
         try:
-            self._context.broker.ensure(epochs.current(), entries)
+            self._broker.ensure(epochs.current(), entries)
         except LeaseError as error:
             log.debug("cannot mark waiting sessions as ready; will retry: %s", error)
             epochs.refresh()

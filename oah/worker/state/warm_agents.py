@@ -17,7 +17,9 @@ from oah.core.model.ids import ClaimToken, SessionId
 from oah.core.model.record import record
 from oah.errors import AgentError
 from oah.ports.agent import Agent
+from oah.ports.broker.epochs import EpochSource
 from oah.ports.clock import Clock
+from oah.ports.store.protocol import QueuedSession, Store
 
 CLOSE_GRACE = timedelta(seconds=2)
 """Grace period for closing a warm agent. It is short because the agent is idle."""
@@ -145,3 +147,9 @@ class WarmAgents:
     def __len__(self) -> int:
         with self._lock:
             return len(self._warm)
+
+
+def list_ready_sessions(warm_agents: WarmAgents, store: Store, epochs: EpochSource) -> list[QueuedSession]:
+    """Return the sessions with a warm agent that have an eligible run and no hold. Raises `Unavailable`."""
+    sessions = store.queues.get_queued_sessions(warm_agents.sessions(), epochs.current())
+    return [queued for queued in sessions if queued.ready_class is not None and not queued.holds]

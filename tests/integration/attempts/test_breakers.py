@@ -290,7 +290,9 @@ def test_last_worker_fails_its_runs_instead_of_leaving_them_queued(site):
     eventually(lambda: site.client.worker(worker.id)["withdrawn"])
     site.client.cordon(peer.id)
     eventually(lambda: any(each.cordoned for each in site.resources.broker.list_recent_workers()))
-    eventually(lambda: worker.skip(5) or AGENT in [lane.profile for lane in worker.context.served_lanes], every=0.3)
+    eventually(
+        lambda: worker.skip(5) or AGENT in [lane.profile for lane in worker.context.serving.served_lanes], every=0.3
+    )
     assert site.result(run)["code"] == "program_not_found"
 
 
@@ -339,7 +341,7 @@ def test_worker_that_alone_fails_a_workspace_leaves_it_to_a_peer_and_is_named(si
 def test_broken_single_use_worker_is_spent_and_its_run_moves(site):
     peer, worker, _ = start_pair(site, settings={"worker": {"single_use": True}})
     [run] = queue(site, 1)
-    eventually(lambda: worker.context.use == "spent")
+    eventually(lambda: worker.context.serving.use == "spent")
     peer.broker.on()
     assert site.result(run)["status"] == "completed"
 

@@ -31,7 +31,7 @@ def test_runs_and_warm_agents_leave_with_their_pool_and_continue_when_it_returns
     eventually(lambda: list_staffed() == {"warm", "asking", "working", "kept"})
 
     serve("kept")
-    eventually(lambda: len(worker.process.table) == 1 and list_staffed() == {"kept"})
+    eventually(lambda: len(worker.process.shared.table) == 1 and list_staffed() == {"kept"})
     eventually(lambda: [site.status(run) for run in (asking, working)] == ["queued", "queued"])
 
     serve("asking", "working")

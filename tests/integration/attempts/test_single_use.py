@@ -17,6 +17,7 @@ from oah.worker.sole_session import SoleSession
 from oah.worker.state.lease_table import LeaseTable
 from tests.support import eventually
 from tests.support.agents.scripted_agent import ASK, hold, reply
+from tests.support.harnesses.worker_components import build
 
 pytestmark = pytest.mark.expensive
 
@@ -63,7 +64,7 @@ def test_follow_up_without_a_warm_agent_leaves_the_spare_fresh(site):
     site.run()
     spare = start_pod(site)
     assert worker_of(site, site.submit()) == first.id
-    assert spare.context.use == "fresh"
+    assert spare.context.serving.use == "fresh"
 
 
 def test_sleeping_run_spends_its_pod_and_completes_in_another(site):
@@ -205,7 +206,7 @@ def test_each_ready_run_gets_the_whole_time_to_start(site, tmp_path, interruptio
     sole.bind(RunFence(site.session, first, 1, "token"))
     signals = {"is_leaving": lambda: False, "is_accepting": lambda: True, "on_change": lambda: None}
     table = LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
-    retirement = Retirement(pod.context, sole, table, slots, unsaved=None, **signals)
+    retirement = build(Retirement, pod.context, sole, table, slots, unsaved=None, **signals)
 
     def poll(after):
         pod.clock.skipped += after
@@ -240,7 +241,7 @@ def test_persons_close_releases_an_unsaved_pod_after_a_last_try(site, caplog, fi
     if fits:
         next(pod.disk.glob("homes/*/ses_1/download")).unlink()
     assert [each["code"] for each in site.client.close_session(site.session)["file_warnings"]] == ["files_not_saved"]
-    eventually(lambda: pod.skip(3600) or pod.context.use == "spent")
+    eventually(lambda: pod.skip(3600) or pod.context.serving.use == "spent")
     assert warnings(site) == ([] if fits else ["files_not_saved"])
     assert ("discarding" in caplog.text) != fits
 
@@ -253,7 +254,7 @@ def test_automatic_close_keeps_an_unsaved_pod_and_doctor_names_it(site):
     for _ in range(3):
         pod.skip(3600)
         pod.await_pass("retirement")
-    assert pod.context.use == "unsaved"
+    assert pod.context.serving.use == "unsaved"
     [finding] = check_unsaved_pods(site.client.workers())
     assert "disk1" in finding.message
 

@@ -74,7 +74,7 @@ def test_attempt_that_is_fenced_in_a_later_turn_saves_nothing(site):
     site.agent.await_hold()
     blobs = set(site.resources.blobs.keys())
     site.worker.lose_leases()
-    eventually(lambda: not site.worker.process.slot_scaler.slots.working)
+    eventually(lambda: not site.worker.process.capacity.slots.working)
     assert (site.status(run), set(site.resources.blobs.keys())) == ("queued", blobs)
 
 

@@ -18,11 +18,12 @@ from oah.core.specs.session import SessionSpec
 from oah.errors import AgentError, Forbidden, Unavailable
 from oah.services.runs.children import ChildRunRules, load_parent_scope
 from oah.services.runs.fork import ForkSession
-from oah.worker.context import ProfileRules
 from oah.worker.execution.access import Access
 from oah.worker.execution.network_access import NetworkAccess
 from oah.worker.execution.provider_access import ProxiedEnvironment
+from oah.worker.rules import ProfileRules
 from tests.support.harnesses.store_driver import StoreDriver, fence_of
+from tests.support.harnesses.worker_components import build
 from tests.support.mocks import worker_doubles
 from tests.support.mocks.provider import RULES
 
@@ -45,7 +46,7 @@ def site(sqlite_url):
                 connection.execute(update(sessions).filter_by(id=session).values(options=options, parent_run_id=parent))
             driver.submit(session, session)
             started = driver.start(session)
-            networks = NetworkAccess(context, lambda: None).restrict(
+            networks = build(NetworkAccess, context, lambda: None).restrict(
                 started, ProxiedEnvironment(env or {}, RUN_KEY_MASK)
             )
             return Access(started.session, fence_of(started), networks=networks)
@@ -138,6 +139,6 @@ def test_fork_of_a_child_session_does_not_allow_the_base_url_that_an_agent_chose
     started = site.driver.start(fork.id)
     env = ProxiedEnvironment({"BASE": "https://c.test"}, RUN_KEY_MASK)
     with pytest.raises(AgentError) as refused:
-        NetworkAccess(site.context, lambda: None).restrict(started, env)
+        build(NetworkAccess, site.context, lambda: None).restrict(started, env)
     assert refused.value.code == "hosts_forbidden"
     assert session_option_fields(fork.options) == {"allowed_hosts": []}

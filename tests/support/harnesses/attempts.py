@@ -177,7 +177,7 @@ class SiteWorker:
         raise LeaseError("the worker was halted")
 
     def await_empty(self):
-        eventually(lambda: not len(self.process.table), description="the worker to give up its sessions")
+        eventually(lambda: not len(self.process.shared.table), description="the worker to give up its sessions")
 
     def stop(self):
         for port in (self.store, self.broker, self.blobs):

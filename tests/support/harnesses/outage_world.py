@@ -44,6 +44,7 @@ from oah.worker.execution.endings import find_passed_limit
 from oah.worker.execution.program_breaker import ProgramBreaker
 from oah.worker.execution.worker_breakers import WorkerBreakers
 from tests.support.harnesses.store_driver import EPOCH, fence_of
+from tests.support.harnesses.worker_components import build
 from tests.support.samples.breakers import LANE, RULES, session_value, worker_value
 
 TICK = 2
@@ -159,14 +160,17 @@ class _Worker:
             worker_id=self.id,
             pool=LANE.pool,
             place=name,
-            use=None,
+            serving=SimpleNamespace(use=None),
+            avoided=self.avoided,
             broken_profiles=BrokenProfiles(),
             profile=lambda _: SimpleNamespace(provider=RULES, has_model=True),
             find_start_fault=lambda *_: None,
         )
         parts = {"store": world.store.breakers, "broker": world.broker, "avoided": self.avoided}
         self.own = WorkerBreakers(self.id, name, **parts, on_change=self.report)
-        self.breakers = Breakers(context, ProgramBreaker(context, on_change=self.report), self.own)
+        self.breakers = build(
+            Breakers, context, programs=build(ProgramBreaker, context, on_change=self.report), own=self.own
+        )
 
     def report(self):
         fields = {"slots": self.slots, "busy": len(self.attempts)}

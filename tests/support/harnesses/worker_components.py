@@ -7,7 +7,7 @@ from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.dispatch.balancer import Balancer
-from oah.worker.dispatch.claimer import Claimer
+from oah.worker.state.lifecycle import Intake, Lifecycle
 from oah.worker.state.waiting_runs import WaitingRuns
 
 INERT = {
@@ -21,29 +21,35 @@ INERT = {
 }
 
 
-def build(component, *args, **given):
+def build(component, context, *args, **given):
+    """A keyword argument that is not given comes from the context's attribute of that name, or is a stand-in."""
+
     def stand_in(name):
         match name:
             case "waiting":
-                return list if component is RunCommandHandler else build(WaitingRuns, *args[:2])
+                return list if component is RunCommandHandler else build(WaitingRuns, context, args[0])
             case "shares":
-                return build(LaneShares, args[0].all_lanes, args[0].slot_weight, slots=args[0].rules.slots)
-            case "memory":
-                return MemoryForecast(args[0])
-            case "balancer":
-                return build(
-                    Balancer,
-                    args[0],
-                    build(RoomMeter, args[0], args[2], waiting=given["waiting"], shares=given["shares"]),
+                return build_shares(
+                    context.serving.all_lanes, context.slot_weight, context.rules.slots, given.get("waiting")
                 )
-            case "max_idle_slots":
-                return lambda: given["slots"]
+            case "memory":
+                return build(MemoryForecast, context)
+            case "balancer":
+                room = build(RoomMeter, context, args[1], waiting=given["waiting"], shares=given["shares"])
+                return build(Balancer, context, room)
+            case "intake":
+                return Intake()
+            case "lifecycle":
+                return Lifecycle()
         return INERT.get(name, lambda *_, **__: None)
 
     for name, parameter in inspect.signature(component).parameters.items():
         if parameter.kind is parameter.KEYWORD_ONLY and parameter.default is parameter.empty and name not in given:
-            given[name] = stand_in(name)
-    built = component(*args, **given)
-    if component is Claimer:
-        given["shares"].max_idle_slots = built.max_idle_slots
-    return built
+            given[name] = getattr(context, name) if hasattr(context, name) else stand_in(name)
+    return component(*args, **given)
+
+
+def build_shares(lanes, weight, slots, waiting=None):
+    return LaneShares(
+        lanes, weight, slots=slots, max_idle_slots=lambda: slots if waiting is None else waiting.max_idle_slots()
+    )

@@ -15,11 +15,12 @@ from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.providers.proxy import start_proxy
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.parsing.secret_mask import RUN_KEY_MASK
-from oah.worker.context import ProfileRules
 from oah.worker.execution.provider_access import ProviderAccess
 from oah.worker.execution.secrets import resolve_variables
+from oah.worker.rules import ProfileRules
 from oah.worker.state.lease_table import LeaseTable
 from tests.support.harnesses.store_driver import fence_of
+from tests.support.harnesses.worker_components import build
 from tests.support.mocks import worker_doubles
 
 RULES = ProviderRules(
@@ -95,7 +96,7 @@ class ProxyWorker:
         parts = {"secrets": secrets, "ids": ids, "profile": rules.__getitem__, "start_proxy": self._start_proxy}
         context = self.context = worker_doubles.context(store, None, clock=SystemClock(), **parts, **ports)
         self.table = LeaseTable(lease=context.rules.lease, margin=context.rules.margin)
-        self.access = ProviderAccess(context, self.table)
+        self.access = build(ProviderAccess, context, self.table)
         self.secrets = secrets
         self.proxies, self.profiles = [], ()
         self.http = httpx.Client(trust_env=False, verify=False, timeout=60)

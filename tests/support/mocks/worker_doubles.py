@@ -19,7 +19,8 @@ from oah.ports.agent import Agent, ResumeInfo, TurnControl, TurnRequest, TurnRes
 from oah.ports.broker.offers import Demand
 from oah.ports.store.protocol import RunFence, RunTransitionResult, Settlement, StartedRun
 from oah.ports.telemetry import NullTelemetry
-from oah.worker.context import ProfileRules, WorkerContext, WorkerRules
+from oah.worker.context import WorkerContext
+from oah.worker.rules import ProfileRules, WorkerRules
 from oah.worker.state.assignments import FinishedAttempt, SuspendedTurn
 from tests.support.clock import ManualClock
 from tests.support.mocks.null_ports import NullHookCaller, NullResourceMonitor, NullSecrets

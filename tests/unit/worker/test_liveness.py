@@ -40,8 +40,8 @@ class LivenessHarness:
         self.clock = ManualClock()
         self.settler, self.claimer = DispatchLoop("settler"), DispatchLoop("claimer")
         self.settles, self.claims = Duty(), Duty()
-        self.settler.set_tasks(self.settles)
-        self.claimer.set_tasks(self.claims)
+        self.settler.add_tasks(self.settles)
+        self.claimer.add_tasks(self.claims)
         self.alive = LivenessCheck(self.clock, [self.settler, self.claimer], limit=timedelta(seconds=60))
 
     def passed(self, seconds: float, *, hinted: bool = True) -> list[str]:

@@ -74,15 +74,17 @@ def command_batches(*kinds: CommandKind, options: DrainOptions = DEFAULT_DRAIN) 
 
 def own(of: Worker, session_id: SessionId, token: ClaimToken) -> None:
     """Register a running run for the session on the worker."""
-    of.table.apply_claim(token, [ClaimedSession(session_id, token, False, ReadyClass.INTERACTIVE)], sent_at=1000.0)
-    of.table.record_start(started(session_id, token), token, begun_at=1000.0)
+    of.shared.table.apply_claim(
+        token, [ClaimedSession(session_id, token, False, ReadyClass.INTERACTIVE)], sent_at=1000.0
+    )
+    of.shared.table.record_start(started(session_id, token), token, begun_at=1000.0)
 
 
 def late(of: Worker, engine: int, answer: Any) -> Any:
     """Build a store response that waits for the loop's stop request, for at most half a second."""
 
     def respond(*args: Any) -> Any:
-        of._dispatch_loops[engine].stopping.wait(0.5)
+        of.dispatch.threads[engine].stopping.wait(0.5)
         return answer
 
     return respond
@@ -96,14 +98,14 @@ def test_main_loop_heartbeats_while_warm_agents_close() -> None:
     for number in range(3):
         session_id = SessionId(f"ses_{number}")
         own(of, session_id, T)
-        of.table.set_parked(session_id, T)
-        of._warm_agents.put(session_id, T, WarmAgent(lambda: notifications.append(beaten.wait(30))))
-    beat = of._health.report_progress
-    of._health.report_progress = lambda: (beat(), beaten.set())  # type: ignore[method-assign,assignment]
-    of._dispatch_loops[0].start()
-    of._run_shutdown()
+        of.shared.table.set_parked(session_id, T)
+        of.shared.warm_agents.put(session_id, T, WarmAgent(lambda: notifications.append(beaten.wait(30))))
+    beat = of.leases.health.report_progress
+    of.leases.health.report_progress = lambda: (beat(), beaten.set())  # type: ignore[method-assign,assignment]
+    of.dispatch.threads[0].start()
+    of._shut_down()
     assert notifications == [True] * 3
-    assert len(of.table) == 0
+    assert len(of.shared.table) == 0
 
 
 def test_start_in_flight_at_drain_is_released() -> None:
@@ -113,14 +115,14 @@ def test_start_in_flight_at_drain_is_released() -> None:
     of, _ = worker(store, claim=[reply])
     begun = threading.Event()
     answer = late(of, 1, [started(S, T)])
-    store.answers["start"] = [lambda *args: (begun.set(), eventually(lambda: of._claimer.draining), answer())[-1]]
-    of._slots.start()
-    for engine in of._dispatch_loops:
+    store.answers["start"] = [lambda *args: (begun.set(), eventually(lambda: of.shared.intake.draining), answer())[-1]]
+    of.capacity.slots.start()
+    for engine in of.dispatch.threads:
         engine.start()
-    of._claimer.notify_work()
+    of.dispatch.claimer.notify_work()
     assert begun.wait(60)
-    of._run_shutdown()
-    assert store.called("release") == 1 and len(of.table) == 0
+    of._shut_down()
+    assert store.called("release") == 1 and len(of.shared.table) == 0
 
 
 def test_agent_kept_warm_during_drain_leaves_no_owner_row() -> None:
@@ -130,11 +132,11 @@ def test_agent_kept_warm_during_drain_leaves_no_owner_row() -> None:
     store.answers["settle"] = [late(of, 0, [settled()])]
     own(of, F.session_id, F.token)
     agent = WarmAgent()
-    of._settler.queue_results(finished(F, agent))
-    of._dispatch_loops[0].start()
-    of._run_shutdown()
+    of.dispatch.settler.queue_results(finished(F, agent))
+    of.dispatch.threads[0].start()
+    of._shut_down()
     assert agent.closed == 1 and store.called("drop_owner") == 1
-    assert len(of.table) == 0
+    assert len(of.shared.table) == 0
 
 
 def test_agent_that_another_thread_is_closing_leaves_no_owner_row() -> None:
@@ -143,9 +145,9 @@ def test_agent_that_another_thread_is_closing_leaves_no_owner_row() -> None:
     of, _ = worker(store)
     closing, awaited = threading.Event(), threading.Event()
     own(of, S, T)
-    of.table.set_parked(S, T)
-    of._warm_agents.put(S, T, WarmAgent(lambda: (closing.set(), awaited.wait(60))))
-    eviction = threading.Thread(target=of._warm_agents.evict, args=([S],), daemon=True)
+    of.shared.table.set_parked(S, T)
+    of.shared.warm_agents.put(S, T, WarmAgent(lambda: (closing.set(), awaited.wait(60))))
+    eviction = threading.Thread(target=of.shared.warm_agents.evict, args=([S],), daemon=True)
     eviction.start()
     assert closing.wait(60)
 
@@ -153,10 +155,10 @@ def test_agent_that_another_thread_is_closing_leaves_no_owner_row() -> None:
         awaited.set()
         eviction.join()
 
-    of._health.report_progress = finish_closing  # type: ignore[method-assign]
-    of._dispatch_loops[0].start()
-    eventually(lambda: of._settler.idle)
-    of._run_shutdown()
+    of.leases.health.report_progress = finish_closing  # type: ignore[method-assign]
+    of.dispatch.threads[0].start()
+    eventually(lambda: of.dispatch.settler.idle)
+    of._shut_down()
     assert store.called("drop_owner") == 1
 
 
@@ -165,23 +167,25 @@ def test_end_of_a_recovered_run_prompts_a_claim_for_the_next(recoveries: int) ->
     """Otherwise each recovered run would wait for the idle poll."""
     of, _ = worker(ScriptedStore(settle=[[settled()]]))
     start = started(F.session_id, F.token)
-    of.table.apply_claim(F.token, [ClaimedSession(F.session_id, F.token, False, ReadyClass.SUSPECT)], sent_at=1000.0)
-    of.table.record_start(
+    of.shared.table.apply_claim(
+        F.token, [ClaimedSession(F.session_id, F.token, False, ReadyClass.SUSPECT)], sent_at=1000.0
+    )
+    of.shared.table.record_start(
         replace(start, run=replace(start.run, recovery_attempts=recoveries)), F.token, begun_at=1000.0
     )
-    of._settler.queue_results(finished(F))
-    of._settler.step()
-    assert of._claimer._work_available.is_set() is bool(recoveries)
+    of.dispatch.settler.queue_results(finished(F))
+    of.dispatch.settler.step()
+    assert of.dispatch.claimer._work_available.is_set() is bool(recoveries)
 
 
 def test_uncordon_also_ends_a_drain() -> None:
     """Otherwise every new claim would be released immediately."""
     of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.DRAIN, CommandKind.UNCORDON)))
-    of._commands()
-    assert of._draining and of._claimer.new_run_capacity() == 0
-    of._shutdown.stop_claims()
-    of._commands()
-    assert not of._draining and of._claimer.new_run_capacity() == 2
+    of.control.commands()
+    assert of.shared.lifecycle.is_leaving and of.dispatch.claimer.new_run_capacity() == 0
+    of.control.shutdown.stop_claims()
+    of.control.commands()
+    assert not of.shared.lifecycle.is_leaving and of.dispatch.claimer.new_run_capacity() == 2
 
 
 @pytest.mark.parametrize(("options", "ends"), [(DrainOptions(), 1), (DrainOptions(stay=True), 0)])
@@ -192,23 +196,23 @@ def test_drained_worker_exits_once_unless_stay_is_set(options: DrainOptions, *, 
         on_drain=lambda: ended.append(None),
     )
     for _ in range(3):
-        of._shutdown.drains()
+        of.control.shutdown.drains()
     assert not ended
-    of._commands()
+    of.control.commands()
     for _ in range(3):
-        of._shutdown.drains()
-    assert len(ended) == ends and of._draining
+        of.control.shutdown.drains()
+    assert len(ended) == ends and of.shared.lifecycle.is_leaving
 
 
 def test_heartbeat_reports_and_polls_commands_independently() -> None:
     """Without Redis, only the heartbeat finds commands. Without SQL, a worker must still report or appear dead."""
     of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.CORDON)), heartbeat=[Unavailable("away")])
     with pytest.raises(Unavailable):
-        of._heartbeat()
-    assert of._claim_gate.cordoned
+        of.control.beat()
+    assert of.dispatch.gate.cordoned
     of, broker = worker(ScriptedStore(take_commands=[Unavailable("away")]))
     with pytest.raises(Unavailable):
-        of._heartbeat()
+        of.control.beat()
     assert broker.called("heartbeat") == 1
 
 
@@ -216,35 +220,43 @@ def test_heartbeat_reports_and_polls_commands_independently() -> None:
 def test_listener_resumes_when_settle_frees_capacity(*, cordoned: bool) -> None:
     """Otherwise the next submit would be delayed until the listener's control-only wait times out."""
     of, redis = worker(ScriptedStore())
-    of._claimer.cordoned = cordoned
-    of._listener.skipping_lanes = True
-    of._settler.on_batch_settled()
+    of.shared.intake.cordoned = cordoned
+    of.dispatch.listener.skipping_lanes = True
+    of.dispatch.settler.on_batch_settled()
     assert redis.called("notify_workers") == int(not cordoned)
 
 
 def test_pressure_change_reaches_all_intake_components() -> None:
     """Pressure triggers a heartbeat, stops claims and lets ready warm sessions move to other workers."""
     of, redis = worker(ScriptedStore())
-    of.slot_scaler.on_pressure(under=True)
-    assert (of._claimer.new_run_capacity(), of._evictor.is_accepting(), of._heartbeat_loop._wake_event.is_set()) == (
+    of.capacity.scaler.on_pressure(under=True)
+    assert (
+        of.dispatch.claimer.new_run_capacity(),
+        of.dispatch.evictor.is_accepting(),
+        of.control.loops[0]._wake_event.is_set(),
+    ) == (
         0,
         False,
         True,
     )
-    of._heartbeat_loop._wake_event.clear()
+    of.control.loops[0]._wake_event.clear()
     assert redis.called("notify_workers") == 1
-    of._listener._restart_requested.clear()
-    of.slot_scaler.on_pressure(under=False)
-    assert (of._claimer.new_run_capacity(), of._evictor.is_accepting(), of._heartbeat_loop._wake_event.is_set()) == (
+    of.dispatch.listener._restart_requested.clear()
+    of.capacity.scaler.on_pressure(under=False)
+    assert (
+        of.dispatch.claimer.new_run_capacity(),
+        of.dispatch.evictor.is_accepting(),
+        of.control.loops[0]._wake_event.is_set(),
+    ) == (
         2,
         True,
         True,
     )
     assert redis.called("notify_workers") == 2
-    of._claim_gate.cordon(cordoned=True)
-    of.slot_scaler.on_pressure(under=True)
-    of.slot_scaler.on_pressure(under=False)
-    assert (of._claimer.new_run_capacity(), of._claim_gate.cordoned) == (0, True)
+    of.dispatch.gate.cordon(cordoned=True)
+    of.capacity.scaler.on_pressure(under=True)
+    of.capacity.scaler.on_pressure(under=False)
+    assert (of.dispatch.claimer.new_run_capacity(), of.dispatch.gate.cordoned) == (0, True)
 
 
 def test_failed_command_does_not_drop_rest_of_batch() -> None:
@@ -259,10 +271,10 @@ def test_failed_command_does_not_drop_rest_of_batch() -> None:
     def raise_unavailable(command: Any) -> None:
         raise Unavailable("away")
 
-    of._run_commands.lend = raise_unavailable
+    of.control.run_commands.lend = raise_unavailable
     with pytest.raises(Unavailable):
-        of._commands()
-    assert of._draining and of._claim_gate.cordoned
+        of.control.commands()
+    assert of.shared.lifecycle.is_leaving and of.dispatch.gate.cordoned
 
 
 def test_drain_cancelled_while_agents_close_resumes_claims() -> None:
@@ -278,32 +290,36 @@ def test_drain_cancelled_while_agents_close_resumes_claims() -> None:
         )
     )
     own(of, S, T)
-    of.table.set_parked(S, T)
-    of._warm_agents.put(S, T, WarmAgent(of._commands))
-    of._commands()
-    of._shutdown.drains()
-    assert (of._draining, of._claimer.stopped, of._claimer.new_run_capacity()) == (False, False, 2)
+    of.shared.table.set_parked(S, T)
+    of.shared.warm_agents.put(S, T, WarmAgent(of.control.commands))
+    of.control.commands()
+    of.control.shutdown.drains()
+    assert (of.shared.lifecycle.is_leaving, of.shared.intake.stopped, of.dispatch.claimer.new_run_capacity()) == (
+        False,
+        False,
+        2,
+    )
 
 
 def test_drain_deadline_applies_after_signal() -> None:
     """The configured grace may be unlimited. An explicit deadline applies whether set before or after the signal."""
     of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.DRAIN, options=DrainOptions(timedelta(0)))))
     of.grace = timedelta(seconds=1)
-    of._waiting.put(SimpleNamespace(fence=F))  # type: ignore[arg-type]
-    threading.Timer(0.1, of._commands).start()
+    of.shared.waiting.put(SimpleNamespace(fence=F))  # type: ignore[arg-type]
+    threading.Timer(0.1, of.control.commands).start()
     begun = of._context.clock.seconds  # type: ignore[attr-defined]
-    assert not of._shutdown.wait_idle(None)
+    assert not of.control.shutdown.wait_idle(None)
     assert of._context.clock.seconds - begun < 0.5  # type: ignore[attr-defined]
 
 
 def test_uncordon_after_signal_does_not_block_resumes() -> None:
     of, _ = worker(ScriptedStore(take_commands=command_batches(CommandKind.UNCORDON)))
-    of._phase, of._claimer.draining = WorkerState.STOPPING, True
-    of._commands()
-    assert (of._claimer.stopped, of._claimer.new_run_capacity()) == (False, 0)
-    of._shutdown.stop_claims()
-    of._commands()
-    assert of._claimer.stopped
+    of.shared.lifecycle.phase, of.shared.intake.draining = WorkerState.STOPPING, True
+    of.control.commands()
+    assert (of.shared.intake.stopped, of.dispatch.claimer.new_run_capacity()) == (False, 0)
+    of.control.shutdown.stop_claims()
+    of.control.commands()
+    assert of.shared.intake.stopped
 
 
 def test_agent_kept_warm_after_drain_is_closed() -> None:
@@ -313,13 +329,13 @@ def test_agent_kept_warm_after_drain_is_closed() -> None:
         drop_owner=[[RunTransitionResult(True, None)]],
     )
     of, _ = worker(store)
-    of._commands()
-    of._shutdown.drains()
+    of.control.commands()
+    of.control.shutdown.drains()
     own(of, S, T)
-    of.table.set_parked(S, T)
+    of.shared.table.set_parked(S, T)
     agent = WarmAgent()
-    of._warm_agents.put(S, T, agent)
-    of._shutdown.drains()
+    of.shared.warm_agents.put(S, T, agent)
+    of.control.shutdown.drains()
     assert agent.closed == 1
 
 
@@ -328,9 +344,9 @@ def test_unanswered_claim_does_not_block_drain() -> None:
     ended: list[None] = []
     store = ScriptedStore(take_commands=command_batches(CommandKind.DRAIN))
     of, redis = worker(store, claim=[Unavailable("away")], on_drain=lambda: ended.append(None))
-    of._claimer.notify_work()
-    of._claimer.step()
-    assert of._claimer.busy
-    of._commands()
-    of._shutdown.drains()
+    of.dispatch.claimer.notify_work()
+    of.dispatch.claimer.step()
+    assert of.dispatch.claimer.busy
+    of.control.commands()
+    of.control.shutdown.drains()
     assert ended == [None] and redis.called("claim") == 1

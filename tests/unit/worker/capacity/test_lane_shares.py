@@ -11,14 +11,14 @@ from hypothesis import strategies as st
 from oah.core.model.dispatch.lane import Lane
 from oah.worker.capacity.lane_shares import RESERVE_AFTER_SECONDS, LaneShare, LaneShares
 from tests.support.examples import examples
-from tests.support.harnesses.worker_components import build
+from tests.support.harnesses.worker_components import build_shares
 
 LIGHT, HEAVY, HUGE = Lane("default", "light"), Lane("default", "heavy"), Lane("default", "huge")
 WEIGHTS = {"light": 1, "heavy": 6, "huge": 99}
 
 
 def shares(*lanes: Lane, slots: int = 8) -> LaneShares:
-    return build(LaneShares, lanes, WEIGHTS.__getitem__, slots=slots)
+    return build_shares(lanes, WEIGHTS.__getitem__, slots)
 
 
 def sweep(of: LaneShares, idle: int) -> list[LaneShare]:

@@ -20,7 +20,7 @@ from oah.core.policy.fleet.pressure import Usage
 from oah.errors import Unavailable
 from oah.ports.broker.types import BrokerQueueStats, LaneDepth
 from oah.worker.capacity.slot_scaler import SlotScaler
-from oah.worker.context import ProfileRules
+from oah.worker.rules import ProfileRules
 from tests.support.clock import ManualClock
 from tests.support.examples import examples
 from tests.support.harnesses.worker_components import build

@@ -17,7 +17,6 @@ from oah.errors import EpochMismatch, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, TargetPlacement
 from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
 from oah.ports.store.runs.questions import ResumedAnswer
-from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.slots import Slots
 from oah.worker.control.child_waits import ChildWaitHandler
 from oah.worker.dispatch.claimer import Claimer
@@ -25,7 +24,7 @@ from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
 from tests.support.clock import ManualClock
-from tests.support.harnesses.worker_components import build
+from tests.support.harnesses.worker_components import build, build_shares
 from tests.support.mocks.worker_doubles import WORKER, Scripted, ScriptedStore, context, fence, started
 from tests.support.waiting import eventually
 
@@ -58,7 +57,7 @@ class LendingHarness:
         self.crashes: list[BaseException] = []
         self.slots = Slots(1, execute=self.execute, freed=lambda: None, crashed=self.crashes.append)
         self.freed = 0
-        self.lending = ChildWaitHandler(self.context, self.table, self.slots, self.waiting, freed=self.count)
+        self.lending = build(ChildWaitHandler, self.context, self.table, self.slots, self.waiting, freed=self.count)
         self.claimer = build(Claimer, self.context, self.table, self.slots, wake=lambda: None, waiting=self.waiting)
         self.requests: list[Any] = []
         self.slots.start()
@@ -203,13 +202,15 @@ class OverLimitHarness:
     """Claimer with three waiting runs and a limit of one, leaving two of four slots. A heavy agent needs four."""
 
     answered, load = 0, 3
+    max_idle_slots = WaitingRuns.max_idle_slots
 
     def __init__(self, *, lent: int) -> None:
         self.child_wait_count = lent
         self.requests: list[Any] = []
         made = context(ScriptedStore(check=[None]), Scripted(claim=[self._claim]), lanes=(LIGHT, HEAVY))
         made = replace(made, rules=replace(made.rules, slots=4, waiting=1))
-        self.shares = build(LaneShares, (LIGHT, HEAVY), {"light": 1, "heavy": 4}.__getitem__, slots=4)
+        self._rules = made.rules
+        self.shares = build_shares((LIGHT, HEAVY), {"light": 1, "heavy": 4}.__getitem__, 4, self)
         slots = SimpleNamespace(idle=4, used=0, size=4, wait_picked_up=lambda timeout: None)
         waiting, table = self, LeaseTable(lease=LEASE, margin=LEASE / 6)
         parts: Any = {"waiting": waiting, "shares": self.shares, "wake": lambda: None}

@@ -15,6 +15,7 @@ from oah.errors import Unavailable
 from oah.ports.store.fleet.commands import PERSISTENT_CORDON_KEY, CommandKind, WorkerCommand
 from oah.worker.control.cordons import POLL_INTERVAL_SECONDS, CordonState
 from tests.support.clock import ManualClock
+from tests.support.harnesses.worker_components import build
 from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, context
 from tests.support.waiting import eventually
 
@@ -35,7 +36,7 @@ class CordonHarness:
         self.clock = ManualClock()
         self.store = ScriptedStore(get_cordon=list(rows))
         self.taking, self.turns = True, 0
-        self.cordons = CordonState(context(self.store, Scripted(), clock=self.clock), on_change=self.on_change)
+        self.cordons = build(CordonState, context(self.store, Scripted(), clock=self.clock), on_change=self.on_change)
 
     def on_change(self, *, cordoned: bool) -> None:
         self.taking = not cordoned

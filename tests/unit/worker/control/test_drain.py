@@ -18,6 +18,7 @@ from oah.worker.state.assignments import (
     Sleep,
 )
 from tests.support.clock import ManualClock
+from tests.support.harnesses.worker_components import build
 from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, context, fence, started
 
 T = ClaimToken("f" * 32)
@@ -41,7 +42,8 @@ class DrainHarness:
     def __post_init__(self) -> None:
         parts = context(ScriptedStore(), Scripted(), clock=self.clock, on_drain=lambda: self.messages.append("over"))
         object.__setattr__(parts.rules, "drain_then", self.settings)
-        self.drains = DrainController(
+        self.drains = build(
+            DrainController,
             parts,
             working=lambda: self.running,
             empty=lambda: not self.running,

@@ -48,7 +48,7 @@ class StoppingWorker:
         recover.fails_lost_runs = lambda owner: fails
         self.context = context(self.store, Scripted(), clock=self.clock, recover=recover)
         self.waiting = Scripted(all=[[self.run]], end=[None])
-        self.questions = OpenQuestions(self.context, self.waiting, may_release=lambda: may_release)
+        self.questions = build(OpenQuestions, self.context, self.waiting, may_release=lambda: may_release)
 
     def has_ended_run_after(self, seconds):
         self.clock.seconds += seconds

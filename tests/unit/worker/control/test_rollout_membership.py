@@ -29,14 +29,14 @@ def join(*, rollouts, depths=((),)):
     changes = []
     broker = Scripted(queue_stats=[SimpleNamespace(ready=each) for each in depths])
     parts = context(ScriptedStore(list_open_rollouts=rollouts), broker)
-    membership = RolloutMembership(parts, on_change=lambda *, takes_released: changes.append(takes_released))
+    membership = build(RolloutMembership, parts, on_change=lambda *, takes_released: changes.append(takes_released))
     membership.begin()
     return membership, changes
 
 
 def test_worker_outside_a_rollout_polls_nothing():
     store = ScriptedStore()
-    RolloutMembership(context(store, Scripted()), on_change=None)()
+    build(RolloutMembership, context(store, Scripted()), on_change=None)()
     assert store.calls == []
 
 

@@ -16,11 +16,9 @@ from oah.errors import Unavailable
 from oah.ports.broker.offers import Demand, PeerOffer
 from oah.ports.resources import AttemptMeter
 from oah.ports.store.protocol import RunFence
-from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import ProfileRules
 from oah.worker.dispatch.balancer import (
     MAKE_ROOM_AFTER_SECONDS,
     PATIENCE_SECONDS,
@@ -28,11 +26,12 @@ from oah.worker.dispatch.balancer import (
     UNCONTESTED_SECONDS,
     Balancer,
 )
+from oah.worker.rules import ProfileRules
 from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.waiting_runs import WaitingRuns
 from tests.support.clock import ManualClock
-from tests.support.harnesses.worker_components import build
+from tests.support.harnesses.worker_components import build, build_shares
 from tests.support.mocks.worker_doubles import Scripted, context, started
 
 MIB = 2**20
@@ -61,12 +60,13 @@ class Scene:
             profile=lambda name: ProfileRules(memory_bytes=declared_mib * MIB if name == "noop" else 0),
         )
         self.slots = Slots(8, execute=print, freed=print, crashed=print)
-        self.memory = MemoryForecast(of)
-        self.meter = RoomMeter(
+        self.memory = build(MemoryForecast, of)
+        self.meter = build(
+            RoomMeter,
             of,
             self.slots,
             waiting=build(WaitingRuns, of, LeaseTable(lease=of.rules.lease, margin=of.rules.margin)),
-            shares=build(LaneShares, of.all_lanes, of.slot_weight, slots=8),
+            shares=build_shares(of.serving.all_lanes, of.slot_weight, 8),
             memory=self.memory,
         )
         self.balancer = build(

@@ -19,8 +19,8 @@ from oah.errors import InDoubt, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, FreeRequest, FreeResult, TargetPlacement
 from oah.ports.store.protocol import AlreadyActive, NothingEligible, RunTransitionResult, SessionHeld
 from oah.worker.capacity.slots import Slots
-from oah.worker.context import ProfileRules
 from oah.worker.dispatch.claimer import Claimer
+from oah.worker.rules import ProfileRules
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from tests.support.harnesses.claimer_harness import CALLED, ClaimerHarness, S, T, U
 from tests.support.harnesses.worker_components import build
@@ -59,7 +59,7 @@ def test_wake_tokens_are_ignored_until_the_backlog_is_claimed() -> None:
     claimer.step()
     assert (claimer.lanes(), claimer.pending(), caught_up) == ((), 0, [])
     claimer.step()
-    assert (claimer.lanes(), claimer.pending(), caught_up) == (harness.context.all_lanes, None, [1])
+    assert (claimer.lanes(), claimer.pending(), caught_up) == (harness.context.serving.all_lanes, None, [1])
 
 
 def test_agent_of_starting_session_is_not_closed() -> None:
@@ -256,7 +256,7 @@ def test_backlog_beyond_capacity_is_reported() -> None:
 
 def test_only_resumes_are_claimed_under_pressure() -> None:
     claimer, redis, _ = weighted_claimer()
-    claimer.under_pressure = True
+    claimer.intake.under_pressure = True
     claimer.notify_work()
     assert (claimer.new_run_capacity(), claimer.lanes(), claimer.pending()) == (0, (), None)
     claimer._waiting._enqueued_at[S] = 0.0
@@ -264,7 +264,7 @@ def test_only_resumes_are_claimed_under_pressure() -> None:
     assert rounds(claimer, redis) == [(set(), 1)]
     request = redis.calls[-1][1][1]
     assert request.resumes_only
-    claimer.under_pressure = False
+    claimer.intake.under_pressure = False
     assert claimer.new_run_capacity() == 8
 
 
@@ -283,10 +283,10 @@ def test_full_elastic_worker_requests_slots_on_hint() -> None:
     assert (claimer.lanes(), notifications) == ((LIGHT, HEAVY), [1, 1]), "another workspace may need the slot"
     del notifications[1]
     claimer._waiting._waiting = {}
-    claimer.under_pressure = True
+    claimer.intake.under_pressure = True
     claimer.notify_work()
     assert (claimer.lanes(), notifications) == ((), [1])
-    claimer.under_pressure = False
+    claimer.intake.under_pressure = False
     pool.resize(1)
     claimer.notify_work()
     assert notifications == [1]

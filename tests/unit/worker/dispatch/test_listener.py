@@ -12,7 +12,9 @@ from oah.core.model.dispatch.lane import Lane
 from oah.errors import EpochMismatch, OahError, Rebuilding, Unavailable
 from oah.ports.broker.protocol import WakeKind
 from oah.worker.dispatch.listener import DispatchListener
+from oah.worker.state.lifecycle import Intake
 from tests.support import eventually
+from tests.support.harnesses.worker_components import build
 from tests.support.mocks.worker_doubles import Scripted, context
 
 
@@ -23,9 +25,9 @@ def test_failed_promotion_does_not_stop_listener(error: OahError) -> None:
     promoted = Scripted(promote=[error, None])
     waits = Scripted(wait=[lambda *args, timeout: threading.Event().wait(0.01) or None], notify_workers=[None])
     claimer = SimpleNamespace(
-        lanes=lambda: (), accepting=True, tick_stale=True, next_due=None, notify_work=lambda: hints.append(1)
+        lanes=lambda: (), intake=Intake(), tick_stale=True, next_due=None, notify_work=lambda: hints.append(1)
     )
-    ear = DispatchListener(context(None, waits, promote=promoted.promote), claimer, on_control=lambda: None)  # type: ignore[arg-type]
+    ear = build(DispatchListener, context(None, waits, promote=promoted.promote), claimer, on_control=lambda: None)  # type: ignore[arg-type]
     ear.start()
     eventually(lambda: promoted.called("promote") >= 2 or ear.failure is not None, within=5)
     assert ear.failure is None and len(hints) >= 2
@@ -39,9 +41,13 @@ LANE = Lane("default", "noop")
 def listen_once(broker: Scripted, *, accepting: bool) -> DispatchListener:
     """Build a listener and wait once for work on `LANE`."""
     claimer = SimpleNamespace(
-        lanes=lambda: (LANE,), accepting=accepting, tick_stale=False, next_due=None, notify_work=lambda: None
+        lanes=lambda: (LANE,),
+        intake=Intake(cordoned=not accepting),
+        tick_stale=False,
+        next_due=None,
+        notify_work=lambda: None,
     )
-    ear = DispatchListener(context(None, broker), claimer, on_control=lambda: None)  # type: ignore[arg-type]
+    ear = build(DispatchListener, context(None, broker), claimer, on_control=lambda: None)  # type: ignore[arg-type]
     ear._listen()
     return ear
 
@@ -78,7 +84,7 @@ def test_wait_restarts_only_for_a_due_time_that_it_would_miss(due_in: timedelta,
 def test_due_run_is_promoted_although_wake_tokens_keep_arriving() -> None:
     broker = Scripted(wait=[WakeKind.WORK], promote=[None])
     claimer = SimpleNamespace(
-        lanes=lambda: (LANE,), accepting=True, tick_stale=True, next_due=timedelta(0), notify_work=lambda: None
+        lanes=lambda: (LANE,), intake=Intake(), tick_stale=True, next_due=timedelta(0), notify_work=lambda: None
     )
-    DispatchListener(context(None, broker, promote=broker.promote), claimer, on_control=lambda: None)._listen()
+    build(DispatchListener, context(None, broker, promote=broker.promote), claimer, on_control=lambda: None)._listen()
     assert broker.called("promote") == 1

@@ -8,13 +8,16 @@ import pytest
 from oah.adapters.system.clock import SystemClock
 from oah.worker.dispatch import notifier as module
 from tests.support import eventually
+from tests.support.harnesses.worker_components import build
 
 
 @pytest.fixture
 def rig():
     published, popped = [], []
     broker = SimpleNamespace(publish_event_hints=published.append, pop_run_hints=lambda _, ids: popped.extend(ids))
-    notifier = module.Notifier(SimpleNamespace(broker=broker, clock=SystemClock(), epochs=SimpleNamespace(current=str)))
+    notifier = build(
+        module.Notifier, SimpleNamespace(broker=broker, clock=SystemClock(), epochs=SimpleNamespace(current=str))
+    )
     notifier.start()
     yield notifier, published, popped
     notifier.stop(timedelta(0))

@@ -15,9 +15,9 @@ from oah.core.model.runs.run import Outcome, ReadyClass, RunError, RunStatus
 from oah.errors import Unavailable
 from oah.ports.hooks import HookResult
 from oah.ports.store.protocol import RunTransitionResult, Settlement
-from oah.worker.context import ProfileRules
 from oah.worker.execution import hooks as module
 from oah.worker.execution.hooks import HookRunner
+from oah.worker.rules import ProfileRules
 from oah.worker.state.assignments import Assignment, FinishedAttempt
 from tests.support import eventually
 from tests.support.harnesses.worker_components import build

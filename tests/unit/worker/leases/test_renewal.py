@@ -20,6 +20,7 @@ from oah.worker.state.assignments import Assignment
 from oah.worker.state.lease_table import LeaseTable
 from tests.support import eventually
 from tests.support.clock import ManualClock
+from tests.support.harnesses.worker_components import build
 from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, context, started
 
 S, T = SessionId("ses_1"), ClaimToken("a" * 32)
@@ -30,7 +31,7 @@ def renew(*answers: Any) -> tuple[LeaseRenewer, LeaseTable, Scripted]:
     redis = Scripted(renew=[*answers, RenewReply((), ())])
     of = context(None, redis, clock=ManualClock())
     table = LeaseTable(lease=of.rules.lease, margin=of.rules.margin)
-    return LeaseRenewer(of, table, HealthMonitor(of), refresh_deadlines=lambda: None), table, redis
+    return build(LeaseRenewer, of, table, build(HealthMonitor, of), refresh_deadlines=lambda: None), table, redis
 
 
 def test_idle_worker_renews_rarely() -> None:
@@ -70,9 +71,11 @@ def test_locked_owner_row_is_not_treated_as_lost() -> None:
     table = LeaseTable(lease=of.rules.lease, margin=of.rules.margin)
     table.apply_claim(T, [ClaimedSession(S, T, False, ReadyClass.INTERACTIVE)], sent_at=1.0)
     table.record_start(started(S, T), T, begun_at=1.0)
-    watch = HealthMonitor(of)
+    watch = build(HealthMonitor, of)
     losses = SimpleNamespace(lost=notifications.append, cancel=notifications.append)
-    loop = LivenessMarker(of, table, watch, LeaseRenewer(of, table, watch, refresh_deadlines=lambda: None), losses)
+    loop = build(
+        LivenessMarker, of, table, watch, build(LeaseRenewer, of, table, watch, refresh_deadlines=lambda: None), losses
+    )
     loop()
     assert notifications == []
     loop()
@@ -83,9 +86,9 @@ def test_witness_age_grows_while_renewals_fail() -> None:
     clock, telemetry = ManualClock(), PrometheusTelemetry(process="test", version="0")
     redis = Scripted(renew=[Unavailable("down"), Unavailable("down"), RenewReply((), ())])
     worker = context(None, redis, clock=clock, telemetry=telemetry)
-    table, health = LeaseTable(lease=worker.rules.lease, margin=worker.rules.margin), HealthMonitor(worker)
+    table, health = LeaseTable(lease=worker.rules.lease, margin=worker.rules.margin), build(HealthMonitor, worker)
     table.register_claim(T)
-    loop = LeaseRenewer(worker, table, health, refresh_deadlines=lambda: None)
+    loop = build(LeaseRenewer, worker, table, health, refresh_deadlines=lambda: None)
     for age in (0, 40):
         with pytest.raises(Unavailable):
             loop()
@@ -110,13 +113,13 @@ def test_lease_counts_from_the_request_and_not_from_a_slow_reply(witness: str) -
 
     redis = Scripted(renew=slowly(RenewReply((RenewalStatus.EXTENDED,), ())))
     worker = context(ScriptedStore(mark=slowly(MarkReply(frozenset({S})))), redis, clock=clock)
-    table, health = LeaseTable(lease=worker.rules.lease, margin=worker.rules.margin), HealthMonitor(worker)
+    table, health = LeaseTable(lease=worker.rules.lease, margin=worker.rules.margin), build(HealthMonitor, worker)
     table.apply_claim(T, [ClaimedSession(S, T, False, ReadyClass.INTERACTIVE)], sent_at=clock.boottime())
     table.record_start(started(S, T), T, begun_at=clock.boottime())
     before = table.deadline(S, T)
-    renewer = LeaseRenewer(worker, table, health, refresh_deadlines=lambda: None)
+    renewer = build(LeaseRenewer, worker, table, health, refresh_deadlines=lambda: None)
     clock.seconds += 1
-    (renewer if witness == "redis" else LivenessMarker(worker, table, health, renewer, Scripted()))()
+    (renewer if witness == "redis" else build(LivenessMarker, worker, table, health, renewer, Scripted()))()
     assert table.deadline(S, T) == before + 1
 
 
@@ -140,10 +143,12 @@ class Owner:
         self.working, self.waiting = [], []
         self.others = Scripted(all=[self.waiting], end=[None], evict=[None], on_cancel=[None], poll=[None])
         slots = SimpleNamespace(working=self.working)
-        losses = LeaseLossHandler(self.worker, self.table, slots, *[self.others] * 3, poll_waiting=self.others.poll)
-        health = HealthMonitor(self.worker)
-        self.renew = LeaseRenewer(self.worker, self.table, health, refresh_deadlines=lambda: None)
-        self.mark = LivenessMarker(self.worker, self.table, health, self.renew, losses)
+        losses = build(
+            LeaseLossHandler, self.worker, self.table, slots, *[self.others] * 3, poll_waiting=self.others.poll
+        )
+        health = build(HealthMonitor, self.worker)
+        self.renew = build(LeaseRenewer, self.worker, self.table, health, refresh_deadlines=lambda: None)
+        self.mark = build(LivenessMarker, self.worker, self.table, health, self.renew, losses)
         self.clock.seconds += 1
 
     def assign(self, token=T):

@@ -6,6 +6,7 @@ from typing import Any
 
 from oah.worker.leases.renewal import HealthMonitor
 from tests.support.clock import ManualClock
+from tests.support.harnesses.worker_components import build
 from tests.support.mocks.worker_doubles import Scripted, context
 
 PERIOD = 5.0
@@ -16,7 +17,7 @@ def make_monitor(clock: ManualClock, **answers: Any) -> tuple[HealthMonitor, Scr
     host = Scripted(
         **{"live_agent_ids": [("a",)], "extend": [None], "abandon": [None], "responded_at": [0.0], **answers}
     )
-    return HealthMonitor(context(None, None, clock=clock, agent_host=host)), host
+    return build(HealthMonitor, context(None, None, clock=clock, agent_host=host)), host
 
 
 def test_a_host_that_acknowledges_is_kept() -> None:

@@ -226,7 +226,7 @@ def test_unanswered_claimed_session_is_parked_again() -> None:
     harness.claimer.notify_work()
     harness.claimer.step()
     assert harness.assigned == [] and harness.entry.phase is LeasePhase.RESUMING and harness.claimer.busy
-    harness.claimer.stopped = True
+    harness.claimer.intake.stopped = True
     harness.claimer.step()
     (free,) = next(args[1] for name, args, _ in harness.broker.calls if name == "free")
     assert (free.target, free.ready_class) == (TargetPlacement.PARKED, None)
@@ -238,7 +238,7 @@ def test_store_outage_leaves_resume_pending() -> None:
     harness.park()
     harness.claimer.notify_work()
     harness.claimer.step()
-    harness.claimer.stopped = True
+    harness.claimer.intake.stopped = True
     harness.claimer.step()
     (free,) = next(args[1] for name, args, _ in harness.broker.calls if name == "free")
     assert (free.target, free.ready_class) == (TargetPlacement.PARKED, ReadyClass.RESUME)
@@ -248,7 +248,7 @@ def test_store_outage_leaves_resume_pending() -> None:
 @pytest.mark.parametrize("why", ["cordoned", "draining"])
 def test_cordoned_or_draining_worker_claims_resumes(why: str) -> None:
     harness = WaitingHarness(resume_answered=[[ResumedAnswer("1", "ann", 7)]])
-    setattr(harness.claimer, why, True)
+    setattr(harness.claimer.intake, why, True)
     harness.park()
     assert harness.claimer.claim_capacity() == 0
     harness.answer()
@@ -276,7 +276,7 @@ def service(harness: WaitingHarness) -> SettleRuns:
 def test_fenced_question_closes_agent() -> None:
     harness = WaitingHarness(record_questions=[[RecordedQuestion(refused())]])
     ended: list[Any] = []
-    asking = QuestionRecorder(harness.context, harness.table, harness.waiting, service(harness))
+    asking = build(QuestionRecorder, harness.context, harness.table, harness.waiting, service(harness))
     asks = SuspendedAttempt(harness.assignment, harness.assignment.suspended)  # type: ignore[arg-type]
     assert asking.record_questions([asks], lambda fence, agent: ended.append(agent)) == []
     assert ended == [harness.agent] and len(harness.waiting) == 0
@@ -284,7 +284,7 @@ def test_fenced_question_closes_agent() -> None:
 
 def test_recorded_question_parks_session() -> None:
     harness = WaitingHarness(record_questions=[[RecordedQuestion(settled(), 4)]])
-    asking = QuestionRecorder(harness.context, harness.table, harness.waiting, service(harness))
+    asking = build(QuestionRecorder, harness.context, harness.table, harness.waiting, service(harness))
     asks = SuspendedAttempt(harness.assignment, harness.assignment.suspended)  # type: ignore[arg-type]
     (ended,) = asking.record_questions([asks], lambda fence, agent: None)
     assert ended.parked and ended.waits and harness.waiting.get_step_number(F.session_id) == 4
@@ -297,7 +297,7 @@ def test_recorded_question_parks_session() -> None:
 def test_run_counts_as_waiting_before_its_question_is_stored(result, load):
     harness = WaitingHarness()
     service = SimpleNamespace(record_questions=lambda questions: [RecordedQuestion(after=result, number=1)])
-    recorder = QuestionRecorder(harness.context, harness.table, harness.waiting, service)
+    recorder = build(QuestionRecorder, harness.context, harness.table, harness.waiting, service)
     item = SuspendedAttempt(harness.assignment, harness.assignment.suspended)
     recorder.announce(item)
     assert harness.waiting.load == 1
