@@ -96,7 +96,8 @@ class CodingAgent(PtyAgent):
         ignore_checkout(self.launch, profile, self.files)
         rules = {name: value for name, value in spec.user_rules.items() if not (own and name == "defaultMode")}
         is_trusted = profile.kind is not Kind.ACP  # The start files of the other kinds record trust.
-        self.kept_local_config = override_memory(self.launch, profile, self.files)
+        self._memory = override_memory(self.launch, profile, self.files)
+        self.kept_local_config = self._memory.kept_config
         rules = add_permissions(rules, self.kept_local_config, spec.start_directory, allows=False)
         if rules := add_permissions(rules, spec.trusted_config, spec.start_directory, allows=is_trusted):
             self.launch.add(profile.options.user_rules, data=rules)
@@ -115,6 +116,7 @@ class CodingAgent(PtyAgent):
             self.write_scratch_file(name, text)
         if (layout := self.profile.user_settings) is not None:
             try:
+                self._memory.save(self.files)
                 lend_own_settings(self.files, layout)
                 lend_trusted_config(self.files, layout)
             except OSError as error:
@@ -188,6 +190,7 @@ class CodingAgent(PtyAgent):
         """
         logged = (
             *self.launch.warnings,
+            *self._memory.take_warnings(),
             *self._prompt_paths.take_warnings(),
             *(signals.log.warnings if signals else ()),
         )

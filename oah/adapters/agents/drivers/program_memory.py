@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import PurePath
 
 from oah.adapters.agents.drivers.checkout_config import list_levels
@@ -41,13 +41,39 @@ class _Record:
     withdrawn: str = ""
 
 
-def override_memory(launch: Launch, profile: Profile, files: SessionFiles) -> TrustedConfig:
+@dataclass(frozen=True, slots=True)
+class MemoryOverride:
+    """The outcome of `override_memory`.
+
+    Attributes:
+        kept_config: The local settings that the program now ignores, but which must still apply.
+        withdrawn: The approvals that were deleted, until a run has reported them.
+        record: The new content of the record, if it has changed.
+    """
+
+    kept_config: TrustedConfig = NO_CONFIG
+    withdrawn: list[str] = field(default_factory=list)
+    record: Json | None = None
+
+    def save(self, files: SessionFiles) -> None:
+        """Write the record. A new session has no home until its agent is prepared. Raises OSError."""
+        if self.record is not None:
+            files.home.file(_RECORD).replace(json.dumps(self.record).encode())
+
+    def take_warnings(self) -> list[str]:
+        """Return the warning about withdrawn approvals once. A later run may have saved them again."""
+        warnings = [f"withdrew the saved approvals {', '.join(self.withdrawn)}"] if self.withdrawn else []
+        self.withdrawn.clear()
+        return warnings
+
+
+def override_memory(launch: Launch, profile: Profile, files: SessionFiles) -> MemoryOverride:
     """Withdraw or suspend a program's saved approvals as its session requires, and reset a model that was removed.
 
-    Returns the local settings that the program now ignores, but which must still apply. Raises AgentError.
+    This creates no file in a new session. Raises AgentError.
     """
     if profile.user_settings is None:
-        return NO_CONFIG
+        return MemoryOverride()
     try:
         return _ProgramMemory(launch, profile, profile.user_settings, files).override()
     except OSError as error:
@@ -60,8 +86,9 @@ class _ProgramMemory:
     profile: Profile
     layout: SettingsLayout
     files: SessionFiles
+    withdrawn: list[str] = field(default_factory=list)
 
-    def override(self) -> TrustedConfig:
+    def override(self) -> MemoryOverride:
         options = self.files.spec.options
         stored = _read_json(self.files.home.file(_RECORD))
         before = _Record(bool(stored.get("has_named_model")), get_text(stored, "withdrawn"))
@@ -78,9 +105,7 @@ class _ProgramMemory:
                 kept = self._ignore_local_approvals()
         if before.has_named_model and "model" not in options:
             self._reset_model()
-        if after != before:
-            self.files.home.file(_RECORD).replace(json.dumps({**stored, **asdict(after)}).encode())
-        return kept
+        return MemoryOverride(kept, self.withdrawn, None if after == before else {**stored, **asdict(after)})
 
     def _place_rules(self, *, withdraws: bool, suspends: bool) -> None:
         """Put the saved rules where the program reads them, beside that place, or nowhere."""
@@ -92,7 +117,7 @@ class _ProgramMemory:
             return
         rules = _read(target) + _read(source)
         if withdraws:
-            self._report_withdrawal(rules.decode(errors="replace").splitlines())
+            self.withdrawn.extend(rules.decode(errors="replace").splitlines())
         elif rules:
             target.replace(rules)
         for file in (source, target) if withdraws else (source,):
@@ -104,7 +129,7 @@ class _ProgramMemory:
             settings = _read_json(file)
             if approvals := saved_approvals.list_approvals(settings):
                 file.replace(json.dumps(saved_approvals.remove_approvals(settings), indent=2).encode())
-                self._report_withdrawal(approvals)
+                self.withdrawn.extend(approvals)
 
     def _ignore_local_approvals(self) -> TrustedConfig:
         if self.files.spec.config_source.ignores_checkout:
@@ -153,10 +178,6 @@ class _ProgramMemory:
 
     def _locate_own(self, name: str) -> ConfinedFile:
         return self.files.home.file(f"{self.layout.directory}/{name}")
-
-    def _report_withdrawal(self, rules: list[str]) -> None:
-        if rules:
-            self.launch.warnings.append(f"withdrew the saved approvals {', '.join(rules)}")
 
 
 def _read(file: ConfinedFile) -> bytes:

@@ -17,7 +17,9 @@ IGNORE_LOCAL = "--setting-sources=user,project"
 
 def launch(directory, profile="claude-code-direct", **options):
     files, planned = open_files(build_spec(directory, options=options)), Launch()
-    return planned, override_memory(planned, PROFILES[profile], files)
+    outcome = override_memory(planned, PROFILES[profile], files)
+    outcome.save(files)
+    return planned, outcome
 
 
 def write(path, text):
@@ -29,7 +31,8 @@ def write(path, text):
 @pytest.mark.parametrize("level", ["read_only", "plan", "ask", "edit", "all"])
 def test_only_the_two_lowest_levels_ignore_local_approvals(tmp_path, level):
     local = write(tmp_path / ".claude/settings.local.json", json.dumps(LOCAL))
-    planned, kept = launch(tmp_path, permissions=level)
+    planned, outcome = launch(tmp_path, permissions=level)
+    kept = outcome.kept_config
     suspended = ([IGNORE_LOCAL], {"deny": ["Read(/key)"]}, {"model": "small"})
     expected = suspended if level in ("read_only", "plan") else ([], {}, {})
     assert (planned.argv, kept.permissions, kept.settings) == expected
@@ -44,10 +47,12 @@ def test_approvals_in_a_worktrees_main_checkout_count(tmp_path):
 
 def test_withdrawal_happens_once_and_keeps_the_other_settings(tmp_path):
     local = write(tmp_path / ".claude/settings.local.json", json.dumps(LOCAL))
-    assert launch(tmp_path, **{APPROVALS_WITHDRAWN: "then"})[0].warnings == ["withdrew the saved approvals Bash(make)"]
+    planned, outcome = launch(tmp_path, **{APPROVALS_WITHDRAWN: "then"})
+    assert [outcome.take_warnings() for _ in range(2)] == [["withdrew the saved approvals Bash(make)"], []]
+    assert planned.warnings == []
     assert json.loads(local.read_text()) == {"permissions": {"deny": ["Read(/key)"]}, "model": "small"}
     local.write_text(json.dumps(LOCAL))
-    assert launch(tmp_path, **{APPROVALS_WITHDRAWN: "then"})[0].warnings == []
+    assert launch(tmp_path, **{APPROVALS_WITHDRAWN: "then"})[1].take_warnings() == []
 
 
 def test_saved_rules_are_set_aside_restored_and_withdrawn(tmp_path):
