@@ -7,9 +7,11 @@ from datetime import timedelta
 from typing import Annotated, Any, Self
 
 from fastapi import Path, Query
-from pydantic import AfterValidator, AwareDatetime, Field, model_validator
+from pydantic import AfterValidator, AwareDatetime, Field, ValidationError, model_validator
+from pydantic_core import PydanticCustomError
 
 from oah.core.model.access.workspace import Scope
+from oah.core.model.fields import SESSION_FIELDS, Update
 from oah.core.model.fleet.drain import AtDeadline, DrainOptions
 from oah.core.model.ids import KeyId, SessionId
 from oah.core.model.messaging.message import WakeMode
@@ -125,6 +127,13 @@ class ForkBody(Body):
         return self
 
 
+_FIXED_SESSION_FIELDS = (
+    "key",
+    "workspace",
+    *(name for name, rule in SESSION_FIELDS.items() if rule.update is Update.FIXED),
+)
+
+
 class SessionChanges(Body):
     """Changes to a session. Omitted fields are unchanged."""
 
@@ -149,6 +158,16 @@ class SessionChanges(Body):
     max_memory_bytes: MemoryLimit | None = Field(default=None, description="Limit on the memory of all processes.")
     max_processes: ProcessLimit | None = Field(default=None, description="Limit on the number of processes.")
     messages_from: Senders | None = Field(default=None, description="The agents that may message the session.")
+
+    @model_validator(mode="before")
+    @classmethod
+    def _reject_fixed_fields(cls, data: object) -> object:
+        if names := [name for name in _FIXED_SESSION_FIELDS if isinstance(data, dict) and name in data]:
+            fault = PydanticCustomError("fixed", "cannot change in an existing session; create a new session")
+            raise ValidationError.from_exception_data(
+                cls.__name__, [{"type": fault, "loc": (name,), "input": None} for name in names]
+            )
+        return data
 
     @property
     def changes(self) -> dict[str, Any]:

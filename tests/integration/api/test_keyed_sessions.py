@@ -12,6 +12,7 @@ from oah.adapters.sql.schema.runs import idempotency_keys, sessions
 from oah.cli.main import oah
 from oah.client import ApiWarning, Client, KeyedSession
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.fields import SESSION_FIELDS, Update
 from oah.core.options import APPROVALS_WITHDRAWN
 from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound
 from oah.services.access.run_keys import run_key
@@ -157,7 +158,9 @@ def test_commands_find_or_create_the_session(shared_api, client, ticket):
     assert "--agent cannot be combined" in invoke("run", "submit", run["session_id"], "x", "--agent", "exec").stderr
     assert f"{ticket.key}: x" in invoke("session", "list", "--search", ticket.key[-20:].upper()).stdout
     assert [each["id"] for each in client.runs(q=ticket.key)] == [run["id"]]
-    invoke("run", "submit", "--by-key", ticket.key, "x", "--update", "--max-processes", "9")
+    for words in ((), ("--agent", "shell"), ("--update", "--max-processes", "9")):
+        later = invoke("run", "submit", "--by-key", ticket.key, "x", *words).stdout.strip()
+        assert client.run(later)["session_id"] == run["session_id"]
     assert "--update cannot be combined" in invoke("run", "submit", run["session_id"], "x", "--update").stderr
 
 
@@ -218,6 +221,17 @@ def test_update_refuses_a_fixed_field(client, ticket, fields):
     with pytest.raises(Conflict, match=next(iter(fields))) as caught:
         client.submit(KeyedSession(ticket.key, update=True, **fields), "x")
     assert caught.value.code == "session_field_fixed"
+
+
+@pytest.mark.parametrize(
+    "name", [name for name, rule in SESSION_FIELDS.items() if rule.update is Update.FIXED] + ["key"]
+)
+def test_patch_says_that_a_fixed_field_cannot_change(shared_api, client, name):
+    with shared_api.http() as http:
+        response = http.patch(f"/v1/sessions/{client.create_session('shell')['id']}", json={name: "x", "title": "y"})
+    assert (response.status_code, response.json()["code"]) == (422, "invalid_request")
+    [error] = response.json()["errors"]
+    assert (error["field"], "cannot change" in error["message"]) == (f"body.{name}", True)
 
 
 def test_rewind_moves_the_key_once_and_only_from_an_idle_session(shared_api, client, ticket):
