@@ -1,6 +1,7 @@
 """Random work of an agent and a user, after which each apply must give what plain `git merge` gives.
 
 The oracle makes a commit of each version of the session's files, and merges it into a commit of the checkout's files.
+A commit that both sides share may edit applied work. Unless that file had a conflict, such an edit counts as applied.
 Every turn also adds a file of its own, which only a stash, a reset or a revert removes again. Nothing is left of an
 apply once all such files that it has written are gone.
 """
@@ -26,6 +27,7 @@ MARKER = re.compile(rb"(?m)^([<=>]{7}).*\n")
 class Applied:
     commit: str
     own_files: set[str]
+    conflicts: set[str]
 
 
 class Oracle:
@@ -40,12 +42,25 @@ class Oracle:
         stage = f"git read-tree --empty; git --work-tree={side.cwd} add -A"
         return self.side.shell(f"{stage}; git commit-tree -m . {options} $(git write-tree)").strip()
 
-    def merge(self, ours, theirs):
+    def absorb(self, applied, shared, conflicted):
+        """Return an applied version in which a shared commit wins its conflicts, except in the `conflicted` files."""
+        if not (paths := self.merge(applied, shared)[1] - conflicted):
+            return applied
+        unmerged = self.merge(applied, shared, "-X theirs")[1]
+        for path in unmerged:
+            self.side.shell(f"git checkout -q --theirs {path} 2>/dev/null || rm -f {path}")
+        self.side.shell(f"git read-tree {applied}; git update-index --add --remove {' '.join(paths)}")
+        parents = self.side.shell(f"git rev-parse {applied}^@").split()
+        return self.side.shell(f"git commit-tree -m . -p {' -p '.join(parents)} $(git write-tree)").strip()
+
+    def merge(self, ours, theirs, options=""):
         """Return the files after the merge, and those with conflicts."""
         for path in self.side.cwd.iterdir():
             _ = path.name == ".git" or (shutil.rmtree(path) if path.is_dir() else path.unlink())
         self.side.shell(f"git read-tree --empty; git reset -q --hard {ours}")
-        self.side.shell(f"git merge -q --no-commit --no-ff {theirs} >/dev/null 2>&1 || test -f .git/MERGE_HEAD")
+        self.side.shell(
+            f"git merge -q --no-commit --no-ff {options} {theirs} >/dev/null 2>&1 || test -f .git/MERGE_HEAD"
+        )
         return read_files(self.side.cwd), set(self.side.shell("git diff --name-only --diff-filter=U").split())
 
 
@@ -116,7 +131,7 @@ class Machine:
         before = read_files(self.owner.cwd)
         while self.applied and self.applied[-1].own_files.isdisjoint(before):
             self.applied.pop()
-        earlier = [each.commit for each in self.applied[-1:]]
+        earlier = [self.find_applied()] if self.applied else []
         theirs = self.oracle.commit(self.agent, *self.list_parents(self.agent), *earlier)
         ours = self.oracle.commit(self.owner, *self.list_parents(self.owner), *earlier)
         expected, conflicts = self.oracle.merge(ours, theirs)
@@ -125,8 +140,13 @@ class Machine:
         assert normalize(after) == normalize(expected)
         assert (written - conflicts, reported_conflicts) == (list_changed(before, after) - conflicts, conflicts)
         assert {name for each in self.applied for name in each.own_files}.difference(after) <= undone
-        self.applied.append(Applied(theirs, {name for name in after.keys() - before if name.startswith("turn-")}))
+        self.applied.append(
+            Applied(theirs, {name for name in after.keys() - before if name.startswith("turn-")}, conflicts)
+        )
         self.resolve(self.owner)
+
+    def find_applied(self):
+        return self.applied[-1].commit
 
 
 def normalize(files):
@@ -145,6 +165,12 @@ class UserMachine(Machine):
 
     def list_parents(self, side):
         return side.shell("git rev-parse HEAD").split()
+
+    def find_applied(self):
+        shared = self.owner.shell("git merge-base HEAD oah/ses_1").strip()
+        return self.oracle.absorb(
+            self.applied[-1].commit, shared, set().union(*(each.conflicts for each in self.applied))
+        )
 
     def merge(self):
         outcome = self.session.apply()
@@ -184,7 +210,7 @@ class LeadMachine(Machine):
             "stash -q; git checkout -q $(git rev-list HEAD | tail -1)",
         ]
         fix = f"repair-{next(self.numbers)}"
-        self.pair.task(f"git {self.random.choice(commands)}; echo fix > {fix}")
+        self.pair.task(f"git {self.random.choice(commands)}; echo {fix} > {fix}")
         before = read_files(self.owner.cwd)
         self.pair.apply()
         assert list_changed(before, read_files(self.owner.cwd)) == {fix, *self.pair.activity.removed}

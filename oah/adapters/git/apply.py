@@ -353,7 +353,9 @@ class Plan:
         newest = self._versions.build(self._change, keeps)
         applied = None if self._request.from_base else self.applied
         earlier = None if applied is None else (applied, self._versions.build(applied, keeps))
-        bases = self._versions.find_merge_bases(newest, earlier)
+        bases = self._versions.find_merge_bases(
+            newest, earlier, {path for each in self.kept for path in each.conflicts}
+        )
         return self.files.merge(bases, newest.tree, self._request.labels)
 
     @cached_property

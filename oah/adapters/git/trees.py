@@ -131,6 +131,10 @@ class Trees:
         """Merge two trees as `git merge` would. Several bases must be commits."""
         return self._merge_any_endings(bases, ours, theirs, labels, "")
 
+    def merge_preferring_theirs(self, bases: Sequence[str], ours: str, theirs: str) -> Merged:
+        """Merge as `git merge -X theirs` would. A file that one side has deleted is still a conflict."""
+        return self._merge_any_endings(bases, ours, theirs, ("ours", "theirs"), "theirs")
+
     def revert(self, tree: str, old: str, new: str) -> Merged:
         """Take the change from `old` to `new` out of a tree. A merge driver could hide a conflict, so none is used."""
         return self._merge_any_endings([new], tree, old, ("ours", "theirs"), "plain")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from oah.adapters.git.trees import SUBMODULE, Trees, list_names
@@ -57,17 +57,20 @@ class Versions:
                 raise Conflict(error.message, hint=_FETCH) from error
         return self._built[key]
 
-    def find_merge_bases(self, newest: Version, applied: tuple[Change, Version] | None) -> list[str]:
+    def find_merge_bases(
+        self, newest: Version, applied: tuple[Change, Version] | None, conflicts: Collection[str]
+    ) -> list[str]:
         """Return the bases that `git merge` would use if each version were a commit, and the checkout had merged one.
 
         The checkout always counts as descending from the session's base. Otherwise a session that started on another
-        branch would bring that branch along.
+        branch would bring that branch along. `conflicts` has the files in which the applies have left a conflict.
         """
         if self._newest.base not in self._commits:
             return [applied[1].tree if applied else self.base]
         shared = [self._commits[self._newest.base]]
         if applied is not None:
-            shared.append(self._trees.commit(applied[1].tree, self._list_parents(applied[0]) or shared))
+            parents = self._list_parents(applied[0]) or shared
+            shared.append(self._trees.commit(self._absorb_edits(applied[1].tree, parents, conflicts), parents))
         theirs = self._trees.commit(newest.tree, [*self._list_parents(self._newest), *shared])
         return self._trees.find_merge_bases(theirs, [*filter(None, [self._commits.get("HEAD")]), *shared])
 
@@ -84,6 +87,26 @@ class Versions:
         shared = self._trees.find_merge_bases(parents[0], [self._commits["HEAD"], *had])[:1]
         bases = self._trees.find_merge_bases(shared[0], had) if shared else []
         return self._trees.merge(bases, tree, shared[0], ("ours", "theirs")).tree if bases else tree
+
+    def _absorb_edits(self, applied: str, parents: Sequence[str], conflicts: Collection[str]) -> str:
+        """Return an applied tree with the edits of it that the session has taken from the checkout, as by a rebase.
+
+        A shared commit that conflicts with a version which merged cleanly was made from that version. It therefore
+        wins, as it would if that version were its ancestor.
+        """
+        if not (self._newest.head in self._commits and "HEAD" in self._commits):
+            return applied
+        shared = self._trees.find_merge_bases(self._commits[self._newest.head], [self._commits["HEAD"]])[:1]
+        if not shared or not (bases := self._trees.find_merge_bases(shared[0], parents)) or bases == shared:
+            return applied
+        edited = self._trees.merge(bases, applied, shared[0], ("ours", "theirs")).conflicts.difference(conflicts)
+        if not edited:
+            return applied
+        merged = self._trees.merge_preferring_theirs(bases, applied, shared[0])
+        won, whole = self._trees.list_entries(merged.tree), self._trees.list_entries(shared[0])
+        return self._trees.edit(
+            applied, {path: (whole if path in merged.conflicts else won).get(path, "") for path in edited}
+        )
 
     def _list_parents(self, change: Change) -> list[str]:
         names = (change.head, change.base) if change.base in self._commits else ()

@@ -96,18 +96,19 @@ END
 
 # Merge tree $2 into tree $1, from the bases after $5. Print the resulting tree on a line, and then the index entries of
 # the conflicts. Markers call the sides $3 and $4. With "renormalize" in $5, the sides' line endings may
-# differ. With "plain" in $5, the repository's merge drivers are not used.
+# differ. With "plain" in $5, the repository's merge drivers are not used. With "theirs", $2 wins conflicting lines.
 merge_trees() (
   ours=$1 theirs=$2 option=--no-renormalize attributes='-text !eol'
   export "GITHEAD_$1=$3" "GITHEAD_$2=$4"
   case $5 in *renormalize*) option=--renormalize attributes= ;; esac
   case $5 in *plain*) attributes="$attributes !merge" ;; esac
+  case $5 in *theirs*) winner=--theirs ;; *) winner= ;; esac
   shift 5
   enter_scratch "$attributes" && g_whole read-tree "$ours" || exit
   # Newer versions of git read the attributes only from files. A partial clone can lack some that do not matter.
   g_whole ls-files -z -- ':(glob)**/.gitattributes' |
     g_whole -c protocol.allow=never checkout-index -u -z --stdin 2>/dev/null
-  g_whole -c merge.directoryRenames=false merge-recursive "$option" "$@" -- "$ours" "$theirs" >&2
+  g_whole -c merge.directoryRenames=false merge-recursive "$option" ${winner:+"$winner"} "$@" -- "$ours" "$theirs" >&2
   status=$?
   g_whole ls-files -uz > ../conflicts || exit
   if [ $status != 0 ]; then

@@ -1,0 +1,24 @@
+"""A second apply of a worktree brings only the agent's new work."""
+
+import pytest
+
+from tests.support.harnesses.worktree_session import WorktreeSession
+from tests.support.samples.git_repos import create_repository
+
+pytestmark = pytest.mark.expensive
+
+
+@pytest.mark.parametrize(
+    ("agent", "user", "expected"),
+    [("sed -i s/polished/better/ a", ":", "better"), ("echo > b", "sed -i s/polished/again/ a", "again")],
+)
+def test_users_edit_of_applied_work_does_not_conflict_after_the_agent_has_rebased_on_it(
+    tmp_path, agent, user, expected
+):
+    session = WorktreeSession(tmp_path, create_repository(tmp_path / "repository", {"a": b"1\n2\n3\n"}))
+    session.work("sed -i s/2/agent/ a; git commit -qam work")
+    session.apply()
+    session.user.shell("git commit -qam applied; sed -i s/agent/polished/ a; git commit -qam polish")
+    session.work(f"git rebase -q main 2>/dev/null; {agent}")
+    session.user.shell(user)
+    assert (session.apply().conflicts, session.user.read("a")) == ([], f"1\n{expected}\n3\n")
