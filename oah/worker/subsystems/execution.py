@@ -265,6 +265,7 @@ class Execution:
                 resources=context.resources,
                 protection_warnings=context.protection_warnings,
                 read_blob=context.read_blob,
+                repositories=store.repositories,
                 telemetry=context.telemetry,
             ),
             endings=Endings(store.questions, context.preflight, context.telemetry, shared.signals.cordon_needed),

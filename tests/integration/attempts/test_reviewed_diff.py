@@ -73,6 +73,18 @@ def test_sessions_diff_equals_the_pushed_commit(site, case):
     assert apply_to_main(site, site.client.session_diff(site.session)) == expected
 
 
+def test_publication_names_a_file_that_was_uploaded_after_the_last_diff(site):
+    def publish():
+        return site.client.result(site.client.wait(site.client.publish(site.session, title="Mine")))["warnings"]
+
+    site.open_session(repository=site.repository())
+    site.agent.will("echo >> app")
+    site.run()
+    site.client.upload_file(site.session, "customers.csv", "Ann")
+    assert publish() == ["the publication has changes that the session's diff did not show yet: `customers.csv`"]
+    assert (publish(), site.server.changes()) == ([], {"app", "customers.csv"})
+
+
 @pytest.fixture
 def encrypted(site):
     rules = "printf '*.conf filter=crypt\\n*.nb filter=strip\\n' > .gitattributes"
