@@ -112,6 +112,7 @@ class ChildCheckout:
         return GitActivity(
             restored=sorted(map(show_path, restored)),
             removed=removed,
+            untracked=[show_path(each) for each in moves.untracked if each not in restored],
             stashes=list(map(show_path, moves.stashes)),
             branches=list(map(show_path, moves.branches)),
             has_moved_head=moves.fork != moves.start,

@@ -22,6 +22,7 @@ class Moves:
         start: The lead's commit.
         fork: The last commit that the child's `HEAD` shares with `start`.
         has_reset: Whether a stash, a reset or a checkout has run.
+        untracked: The files of `start` that are in the directory, but no longer in the index.
         stashes: The description of each new stash.
         branches: The other branches with commits that `HEAD` lacks.
         shelved: The trees of those stashes and of all commits that `HEAD` has left.
@@ -30,6 +31,7 @@ class Moves:
     start: str
     fork: str
     has_reset: bool
+    untracked: list[str]
     stashes: list[str]
     branches: list[str]
     shelved: list[str]
@@ -47,6 +49,7 @@ def read_moves(trees: Trees) -> Moves | None:
         start=found["start"][0],
         fork=found["fork"][0] or trees.empty,
         has_reset="reset" in found,
+        untracked=found.get("untracked", []),
         stashes=found.get("stash", []),
         branches=found.get("branch", []),
         shelved=found.get("shelved", []),

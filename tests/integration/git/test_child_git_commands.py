@@ -30,6 +30,7 @@ def pair(tmp_path):
         ("git reset -q --hard", "app/a", "that removal is withheld: app/a"),
         ("git stash -q; git checkout -q HEAD~", "app/a lib/old", "HEAD no longer descends"),
         ("git switch -qc side; git add -A; git commit -qm .; git switch -q main", "app/a notes", "branches: side"),
+        ("git rm -q --cached lib/old", "", "index, which apply does not change: lib/old"),
         ("git stash -qu; git stash pop -q", "", ""),
         ("git add -A; git commit -qm all", "", ""),
     ],

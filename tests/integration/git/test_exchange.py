@@ -250,13 +250,13 @@ def test_removed_work_of_an_earlier_task_is_named(pair, edit, named):
 @pytest.mark.parametrize("has_further_task", [False, True])
 def test_lead_is_told_that_reverted_work_returns(pair, has_further_task):
     pair.task(ADD_POINTER)
-    assert "reverted" not in describe_merge("kid", pair.apply())
+    assert "no longer" not in describe_merge("kid", pair.apply())
     pair.lead.shell("git checkout -q a; rm ptr")
     if has_further_task:
         pair.task("echo fix >> b")
-        assert "reverted its change of: a, ptr." in describe_next_task("kid", pair.files)
-    assert describe_merge("kid", pair.apply()).endswith("that you had reverted in: a, ptr")
-    assert "reverted" not in describe_merge("kid", pair.apply())
+        assert "no longer have its change of: a, ptr." in describe_next_task("kid", pair.files)
+    assert describe_merge("kid", pair.apply()).endswith("no longer had, in: a, ptr")
+    assert "no longer" not in describe_merge("kid", pair.apply())
 
 
 def read_whole_change(pair):

@@ -154,6 +154,8 @@ describe_moves() {
   printf 'start %s\nfork %s\n' "$start" "$(g merge-base HEAD "$start" 2>/dev/null)"
   log=$(g reflog show --format='%H %gs' HEAD -- 2>/dev/null | head -n "-$logged")
   ! printf '%s\n' "$log" | grep -qE '^[0-9a-f]* (reset|checkout|rebase)' || echo reset
+  (unset GIT_INDEX_FILE; g diff-index --cached -z --name-only --diff-filter=D "$start" --) | keep_existing |
+    sed -z 's/\n/?/g;s/^/untracked /' | tr '\0' '\n'
   g stash list --format='%H %gd (%gs)' | grep -vFf "$(known_commits)" | while read -r stash description; do
     printf 'stash %s\nshelved %s\n' "$description" "$stash"
     ! g rev-parse -q --verify "$stash^3" >/dev/null || echo "shelved $stash^3"

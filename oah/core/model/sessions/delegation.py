@@ -120,6 +120,7 @@ class GitActivity:
     Attributes:
         restored: The files from which a stash, a reset or a checkout took the lead's work. They have it again.
         removed: The files that lack the lead's uncommitted work without such a command, as after an edit.
+        untracked: The files of the lead's commit that the child has kept, but removed from its index.
         stashes: The description of each new stash.
         branches: The other branches with new commits.
         has_moved_head: Whether `HEAD` no longer descends from the lead's commit.
@@ -127,6 +128,7 @@ class GitActivity:
 
     restored: Sequence[str] = ()
     removed: Sequence[str] = ()
+    untracked: Sequence[str] = ()
     stashes: Sequence[str] = ()
     branches: Sequence[str] = ()
     has_moved_head: bool = False

@@ -172,7 +172,7 @@ def describe_merge(name: str, merge: Merge) -> str:
             f"files that you may not change without the user's consent (from the repository's top): {paths}"
         )
     if restored := merge.get("restored"):
-        lines.append(f"This brought back work that you had reverted in: {_list_paths(restored)}")
+        lines.append(f"This brought back work that your files no longer had, in: {_list_paths(restored)}")
     lines += _describe_reworked(merge.get("reworked", ()))
     lines += (f"Warning: {each}" for each in merge.get("notes", ()))
     return "\n".join(lines) or f"Your files already have the change of {name}."
@@ -187,7 +187,7 @@ def describe_next_task(name: str, files: SharedFiles | None) -> str:
     lines = [started, *_describe_reworked(files.get("reworked", {}).get(name, ()))]
     if reverted := files.get("reverted", {}).get(name):
         advice = "It keeps that work, and apply brings it back. If you do not want it, tell it to remove it."
-        lines.append(f"You have reverted its change of: {_list_paths(reverted)}. {advice}")
+        lines.append(f"Your files no longer have its change of: {_list_paths(reverted)}. {advice}")
     return "\n".join(lines)
 
 
@@ -257,6 +257,7 @@ def describe_git_activity(activity: GitActivity) -> list[str]:
     listed = {
         _RESTORED: activity.restored,
         _REMOVED: activity.removed,
+        "the child has removed these files from git's index, which apply does not change": activity.untracked,
         "the child's change lacks the work in its stashes": activity.stashes,
         "the child's change lacks its commits on these other branches": activity.branches,
     }
