@@ -178,13 +178,13 @@ class UserMachine(Machine):
 
 
 class LeadMachine(Machine):
-    """A child's versions descend from the lead's files at the latest task."""
+    """A child's versions descend from the lead's files at the latest task that has brought other files."""
 
     def __init__(self, root, seed):
         super().__init__(root, seed)
         self.pair = Pair(root, self.repository)
         self.owner, self.agent = self.pair.lead, self.pair.kid
-        self.task = None
+        self.tree = self.task = None
 
     def run(self, rounds):
         super().run(rounds)
@@ -193,9 +193,9 @@ class LeadMachine(Machine):
             self.check_git_command()
 
     def turn(self):
-        if self.task is None or self.random.random() < 0.5:
-            self.pair.offer()
-            self.task, self.applied = self.oracle.commit(self.owner), []
+        has_task = self.task is None or self.random.random() < 0.5
+        if has_task and (tree := self.pair.offer()["tree"]) != self.tree:
+            self.tree, self.task, self.applied = tree, self.oracle.commit(self.owner), []
         self.pair.work(self.work)
 
     def check_git_command(self):
