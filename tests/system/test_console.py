@@ -286,6 +286,24 @@ def test_filter_page_and_cancel_a_batch(page, client):
     assert [client.run(run)["status"] for run in runs] == ["queued", "cancelled", "cancelled"]
 
 
+def test_batch_cancel_of_queued_runs_spares_one_that_has_started_since(page, client):
+    session = client.create_session(agent="shell", labels={"recheck": "yes"})
+    client.pause_session(session)
+    first, second = (client.submit(session, "sleep 600") for _ in range(2))
+    page.goto("#/runs?status=queued&label=recheck%3Dyes")
+    expect(page.locator("td .clip")).to_have_count(2)
+    page.get_by_label("Select all").check()
+    button(page, "Cancel").click()
+    expect(button(page, "Cancel 2 runs")).to_be_visible()
+    client.resume_session(session)
+    eventually(lambda: client.run(first)["status"] == "running", within=WAIT_SECONDS)
+    button(page, "Cancel 2 runs").click()
+    expect(page.locator("dialog td:last-child")).to_have_text(["Cancelled", "Skipped: no longer matches"])
+    assert [client.run(run)["status"] for run in (first, second)] == ["running", "cancelled"]
+    client.cancel(first, force=True)
+    client.wait(first)
+
+
 def test_cordon_and_uncordon_a_worker(page, client):
     page.get_by_role("link", name="Fleet").click()
     row = page.get_by_role("row", name="worker-1")

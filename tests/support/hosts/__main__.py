@@ -1,4 +1,4 @@
-"""``python -m tests.support.hosts chaos|soak FIRST_SEED SEEDS SECONDS KEEP``. Needs root."""
+"""``python -m tests.support.hosts chaos|soak|copy FIRST_SEED SEEDS SECONDS KEEP``. Needs root."""
 
 import subprocess
 import sys
