@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Annotated, Any
 
-from pydantic import AwareDatetime, Field
+from pydantic import AwareDatetime, Field, field_validator
 from starlette.responses import Response
 
 from oah.api.auth import Principal, require_scope
@@ -50,6 +50,15 @@ class RequeueFilterBody(Body):
     created_after: AwareDatetime | None = Field(default=None, description="Only include runs created after this time.")
     since: _Time | None = Field(default=None, description="Earliest time, or an age such as `2h`.")
     until: _Time | None = Field(default=None, description="Latest time, or an age such as `2h`.")
+
+    @field_validator("status", mode="before")
+    @classmethod
+    def _name_statuses(cls, value: object) -> object:
+        """Refuse an unknown status before the union does, whose message would only ask for a list."""
+        for each in value if isinstance(value, list) else [value]:
+            if each is not None and each not in list(RunStatus):
+                raise ValueError(f"expected one of {', '.join(RunStatus)}")
+        return value
 
     def select(self, state: ApiState, caller: Principal) -> RunSelection:
         """Return the selection of a request that changes runs. Raises `InvalidRequest` or `NotFound`."""

@@ -81,6 +81,12 @@ def test_condition_needs_run_ids(api):
         api.client().cancel_many(filter={"status": "queued"}, only_if={"pool": "gpu"})
 
 
+@pytest.mark.parametrize("status", ["qeued", ["queued", 1]])
+def test_unknown_status_is_refused_with_the_valid_ones(api, status):
+    with pytest.raises(InvalidRequest, match=r"only_if\.status: .*one of queued, running"):
+        api.client().cancel("run_1", only_if={"status": status})
+
+
 def test_single_cancel_checks_its_condition(api):
     [run] = submit_runs(api, 1)
     api.start(run["session_id"])
