@@ -190,10 +190,12 @@ class AttemptStore(Protocol):
         """
         ...
 
-    def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
+    def release(
+        self, fences: Sequence[RunFence], causes: Mapping[RunFence, str] | None = None
+    ) -> list[RunTransitionResult]:
         """Requeue runs at their original positions without counting against their limits.
 
-        Deletes the owner rows, so the process trees must be verified empty.
+        Deletes the owner rows, so the process trees must be verified empty. The log names each run's cause.
         """
         ...
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TypeVar
@@ -105,16 +105,18 @@ class SettleRuns:
             for index, reply in zip(chosen, write([batch[i] for i in chosen]), strict=True):
                 replies[index] = reply
 
-    def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
+    def release(
+        self, fences: Sequence[RunFence], causes: Mapping[RunFence, str] | None = None
+    ) -> list[RunTransitionResult]:
         """Requeue runs without counting a failure. The caller must have verified that their processes are gone."""
-        return _isolate_rejections(fences, self._release, lambda *_: _NOT_APPLIED)
+        return _isolate_rejections(fences, lambda part: self._release(part, causes), lambda *_: _NOT_APPLIED)
 
-    def _release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
+    def _release(self, fences: Sequence[RunFence], causes: Mapping[RunFence, str] | None) -> list[RunTransitionResult]:
         try:
-            replies = self.store.attempts.release(fences)
+            replies = self.store.attempts.release(fences, causes)
         except InDoubt:
             # Retrying is safe: the fence rejects a second release.
-            replies = self.store.attempts.release(fences)
+            replies = self.store.attempts.release(fences, causes)
         for reply in replies:
             if not reply.applied:
                 self.telemetry.count("oah_writes_refused_total", write="release")

@@ -129,7 +129,7 @@ class Endings:
             self._count_kill("host_lost")
             return OrphanedAttempt(assignment.fence, "host_lost")
         if ending.error_code in NOT_STARTED or (ending.error_code == "spawn_failed" and self._fails_checks()):
-            return ReleasedAttempt(assignment.fence, assignment.ready_class)
+            return ReleasedAttempt(assignment.fence, assignment.ready_class, ending.error_code)
         if isinstance(stop, Drain) and ending.status in (TurnStatus.FAILED, TurnStatus.WAITING):
             return self._drain(assignment, stop, kind)
         return ending
@@ -169,9 +169,9 @@ class Endings:
 
     def _explain_failed_start(self, error: OahError, assignment: Assignment, kind: str) -> Ending:
         if error.code in NOT_STARTED or (get_fault(error.code).suspects_host and self._fails_checks()):
-            return ReleasedAttempt(assignment.fence, assignment.ready_class)
+            return ReleasedAttempt(assignment.fence, assignment.ready_class, error.code)
         if error.code in KEY_ERRORS and self._lacks_key(assignment):
-            return ReleasedAttempt(assignment.fence, assignment.ready_class)
+            return ReleasedAttempt(assignment.fence, assignment.ready_class, error.code)
         if isinstance(error, Unavailable):
             return OrphanedAttempt(assignment.fence, "host_lost")
         return _fail(RunError(error.code, describe_error(error)), kind)
@@ -180,7 +180,7 @@ class Endings:
         self._count_kill("drain")
         if drain.action is AtDeadline.FAIL:
             return _fail(RunError("worker_drained", "the run did not finish before its worker's drain deadline"), kind)
-        return ReleasedAttempt(assignment.fence, assignment.ready_class)
+        return ReleasedAttempt(assignment.fence, assignment.ready_class, "worker_drained")
 
     def _fails_checks(self) -> bool:
         """Run the worker's preflight checks, and return whether any fails.

@@ -148,10 +148,11 @@ class FinishedAttempt:
 
 @dataclass(frozen=True, slots=True)
 class ReleasedAttempt:
-    """A run to release without penalty. Its process tree is verified empty."""
+    """A run to release without penalty. Its process tree is verified empty. The log names the `cause`."""
 
     fence: RunFence
     ready_class: ReadyClass
+    cause: str
 
 
 @dataclass(frozen=True, slots=True)

@@ -180,13 +180,15 @@ class AttemptRepository(Repository):
         with self._transaction(settlement.fence.session_id for settlement in settlements) as transaction:
             return [_resolve_settle_outcome(transaction, settlement) for settlement in settlements]
 
-    def release(self, fences: Sequence[RunFence]) -> list[RunTransitionResult]:
+    def release(
+        self, fences: Sequence[RunFence], causes: Mapping[RunFence, str] | None = None
+    ) -> list[RunTransitionResult]:
         # A run with a pending cancel request is cancelled instead, since nothing else would act on the request.
         if not fences:
             return []
         ids = sorted({fence.session_id for fence in fences})
         with self._transaction(ids) as transaction:
-            done = [release_attempt(transaction, fence) for fence in fences]
+            done = [release_attempt(transaction, fence, (causes or {}).get(fence)) for fence in fences]
             queue_states = transaction.hot.read_queue_states(ids)
         return _build_write_results([fence.session_id for fence in fences], done, queue_states)
 
@@ -312,14 +314,14 @@ def _build_start_reply(
     return elsewhere or SessionSuspect(claim.session_id)
 
 
-def release_attempt(transaction: Transaction, fence: RunFence) -> FencedRow:
+def release_attempt(transaction: Transaction, fence: RunFence, cause: str | None) -> FencedRow:
     """Queue the run of a locked session again, or cancel it if that was requested."""
     run = find_fenced_run(transaction, fence)
     if run is None:
         return FencedRow(None, 0)
     if run.cancel_requested_at is None or run.stop_reason in ATTEMPT_TIMEOUT_REASONS:
         status, outcome = RunStatus.QUEUED, "released"
-        change = transitions.RunTransition(run, _describe_open_question(transaction, run))
+        change = transitions.RunTransition(run, _describe_open_question(transaction, run), cause=cause)
         [number] = transitions.requeue(transaction, [change], StartReason.RELEASED, dispatched_epoch="")
     else:
         status, outcome = RunStatus.CANCELLED, "cancelled"

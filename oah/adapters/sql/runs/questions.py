@@ -164,7 +164,7 @@ class QuestionRepository(StepRepository):
             if status is RunStatus.WAITING_TOOL and "withdrawn" not in step.data:
                 sleep.fall_asleep(transaction, run)
             else:
-                released = release_attempt(transaction, fence)
+                released = release_attempt(transaction, fence, "worker_drained")
                 status, event = RunStatus(released.status or status), released.number
             queue_state = transaction.read_queue_state(fence.session_id)
         return build_write_result(queue_state, applied=True, status=status, number=event)

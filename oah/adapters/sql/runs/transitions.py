@@ -39,12 +39,14 @@ class RunTransition:
         data: Data of the transition's event.
         columns: Values for this run's row.
         strategy: The recovery strategy, if the run has lost its worker.
+        cause: The reason for the log, if the event has none.
     """
 
     run: Run
     data: Mapping[str, Any]
     columns: Mapping[str, Any] = field(default_factory=dict)
     strategy: str | None = None
+    cause: str | None = None
 
 
 def end(transaction: Transaction, changes: Sequence[RunTransition], status: RunStatus, **columns: Any) -> list[int]:
@@ -82,7 +84,9 @@ def _describe_end(change: RunTransition, status: RunStatus) -> RunDecision:
 
 def _describe_requeue(change: RunTransition, reason: StartReason) -> RunDecision:
     # A manual requeue's own reason is an operator's free text, which the audit log has.
-    cause = "manual_requeue" if reason is StartReason.REQUEUED else change.data.get("reason", reason.value)
+    cause = (
+        "manual_requeue" if reason is StartReason.REQUEUED else change.data.get("reason", change.cause or reason.value)
+    )
     return RunDecision(
         run=change.run,
         worker_id=change.run.worker_id,

@@ -34,7 +34,7 @@ def recover(action, **more):
 
 
 def release(driver, started):
-    driver.store.attempts.release([fence_of(started)])
+    driver.store.attempts.release([fence_of(started)], {fence_of(started): "worker_drained"})
 
 
 def requeue(driver, started):
@@ -55,7 +55,7 @@ LOGGED = [
     (RunStatus.CANCELLED, recover(RecoveryAction.CANCEL), "cancelled w.1 requeue_running worker_lost"),
     (StartReason.RECOVERED, recover(RecoveryAction.REQUEUE), "requeued w.1 requeue_running worker_lost"),
     (StartReason.RETRIED, settle(RunStatus.FAILED, "exit_nonzero", retry=RETRY), "requeued w.1 retry exit_nonzero"),
-    (StartReason.RELEASED, release, "requeued w.1 release released"),
+    (StartReason.RELEASED, release, "requeued w.1 release worker_drained"),
     (StartReason.REQUEUED, requeue, "requeued none manual manual_requeue"),
 ]
 

@@ -79,7 +79,7 @@ def test_class_of_a_released_run(in_rollout, status, waiting, expected):
     broker = Scripted(free=[[FreeResult(Placement.READY)]])
     table = LeaseTable(lease=timedelta(seconds=30), margin=timedelta(seconds=5))
     settler = build(Settler, context(store, broker), table, None, drains_for_rollout=lambda: in_rollout)
-    settler.queue_results(ReleasedAttempt(fence(), ReadyClass.BACKGROUND))
+    settler.queue_results(ReleasedAttempt(fence(), ReadyClass.BACKGROUND, "worker_drained"))
     settler.step()
     [(_, (_, [request]), _)] = broker.calls
     assert request.ready_class is expected
