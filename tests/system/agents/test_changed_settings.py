@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.mock_model import Response
+from oah.adapters.mock_model import Response, mock_model
 from oah.core.model.fields import SETTINGS
-from tests.support.agents.conformance import unique
+from tests.support import eventually
+from tests.support.agents.conformance import SECONDS, unique
 from tests.support.mocks import mcp_server
 
 pytestmark = pytest.mark.timeout(900)
@@ -18,8 +19,8 @@ pytestmark = pytest.mark.timeout(900)
 DIRECT = ["claude-code-direct", "codex-direct"]
 OTHERS = ["claude-code-acp", "codex-acp", "claude-code", "codex"]
 SERVER = {"command": "python3", "args": ["-c", Path(mcp_server.__file__).read_text()]}
-ENFORCED_BY_OAH = {"max_memory_bytes", "max_processes", "messages_from"}
-"""The settings that never reach the program, so that it cannot remember them."""
+MEMORY_BYTES, PROCESSES = 900 * 2**20, 60
+"""Limits that leave room for the program itself."""
 
 
 def send(session, command=None):
@@ -67,6 +68,40 @@ def read_skill(session):
     return name in json.dumps(send(session))
 
 
+def exceed(setting, limit, command, metric):
+    """Return a function that lets the model use more than a limit, and returns the run's error code."""
+
+    def read(session):
+        def is_measured():
+            loads = (each for worker in session.client.workers() for each in worker["session_resources"])
+            return any(each["session_id"] == session.id and each[metric] > limit for each in loads)
+
+        session.write("exceed.py", f"import os, time\n{command}\nwhile not os.path.exists('done'): time.sleep(1)\n")
+        (session.repository / "done").unlink(missing_ok=True)
+        run = session.submit(session.model.plan(session.program.call_shell("python3 exceed.py"), "Done."))
+        if not session.client.session(session.id).get(setting):
+            eventually(lambda: session.poll(run) or is_measured(), within=SECONDS, every=0.5)
+            session.write("done", "")
+        code = (session.wait(run)["error"] or {}).get("code")
+        eventually(lambda: not is_measured(), within=SECONDS, every=0.5)
+        return code
+
+    return read
+
+
+def read_message(session):
+    """Return whether the message of an unrelated session's agent reaches the model."""
+    client, word = session.client, unique()
+    headers = '-H "authorization: Bearer $OAH_RUN_KEY" -H content-type:application/json'
+    url = f"$OAH_API_URL/v1/sessions/{session.id}/messages"
+    sender = client.create_session("exec")["id"]
+    client.execute(f"""curl -sS {headers} -d '{{"text": "{word}"}}' {url}""", session=sender, check=True)
+    client.close_session(sender)
+    send(session)
+    eventually(lambda: all(each["ended_at"] for each in client.runs(session=session.id)), within=SECONDS, every=0.3)
+    return word in json.dumps(send(session))
+
+
 @dataclass
 class Case:
     value: Callable
@@ -86,14 +121,23 @@ CASES = {
     "mcp_servers": Case(lambda _: {"notes": SERVER}, read_server),
     "allowed_hosts": Case(lambda _: ["example.test"], read_output("env | grep -ci '^https_proxy'")),
     "project_config": Case(lambda _: "none", read_skill),
+    "max_memory_bytes": Case(
+        lambda _: MEMORY_BYTES,
+        exceed("max_memory_bytes", MEMORY_BYTES, f"held = b'x' * {MEMORY_BYTES}", "memory_bytes"),
+    ),
+    "max_processes": Case(
+        lambda _: PROCESSES,
+        exceed("max_processes", PROCESSES, f"all(os.fork() for _ in range({PROCESSES}))", "processes"),
+    ),
+    "messages_from": Case(lambda _: "related", read_message),
 }
 
 
 def test_every_setting_has_a_case():
-    assert {*CASES, *ENFORCED_BY_OAH} == set(SETTINGS)
+    assert set(CASES) == set(SETTINGS)
 
 
-@pytest.mark.parametrize(("name", "agent"), [*product(CASES, DIRECT), *product(["model"], OTHERS)])
+@pytest.mark.parametrize(("name", "agent"), [*product(SETTINGS, DIRECT), *product(["model"], OTHERS)])
 def test_setting_applies_and_returns_to_its_default(stack, agent, name):
     session, case = stack.new_session(agent), CASES[name]
     default = session.env if name == "env" else None
@@ -103,6 +147,33 @@ def test_setting_applies_and_returns_to_its_default(stack, agent, name):
     changed = case.observe(session)
     session.client.update_session(session.id, **{name: default})
     assert (changed != before, case.observe(session)) == (True, before)
+    session.client.close_session(session.id)
+
+
+@pytest.mark.parametrize("agent", [*DIRECT, *OTHERS])
+def test_new_session_starts_with_all_settings(stack, agent):
+    """Unlike the other sessions here, this one has no directory yet."""
+    client, template = stack.fleet.client, stack.new_session(agent)
+    settings = {name: CASES[name].value(template) for name in SETTINGS} | {"env": template.env}
+    del settings["allowed_hosts"]
+    session = client.create_session(agent, **settings)
+    client.update_session(session, withdraw_approvals=True)
+    client.execute(word := unique(), session=session, timeout=SECONDS, check=True)
+    assert settings["model"] in {each.body["model"] for each in stack.model.requests_containing(word)}
+    client.close_session(session)
+
+
+@pytest.mark.parametrize("agent", [*DIRECT, *OTHERS, "codex-headless"])
+def test_new_key_goes_only_to_the_new_provider(stack, agent):
+    session = stack.new_session(agent)
+    session.complete("Hello.")
+    stack.model.forget()
+    with mock_model() as other:
+        env = {name: value.replace(stack.model.url, other.url) for name, value in session.env.items()}
+        env |= {name: "dummy-second-key" for name in env if name.endswith("_API_KEY")}
+        session.client.update_session(session.id, env=env)
+        session.complete(word := unique())
+        assert (bool(other.requests_containing(word)), list(stack.model.requests)) == (True, [])
     session.client.close_session(session.id)
 
 
@@ -130,6 +201,8 @@ def test_saved_approval_is_suspended_by_read_only_and_can_be_withdrawn(stack, ag
     session.client.update_session(session.id, withdraw_approvals=True)
     assert refund(session) == (False, True)
     assert refund(session, "ask again") == (True, True)
+    warnings = [" ".join(run["warnings"]) for run in session.client.runs(session=session.id)[:2]]
+    assert ["withdrew the saved approvals" in each for each in warnings] == [False, True]
     session.client.update_session(session.id, max_processes=999)
     assert refund(session) == (True, False)
     session.client.close_session(session.id)

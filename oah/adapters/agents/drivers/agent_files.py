@@ -35,10 +35,13 @@ def write_start_files(session: SessionFiles, files: Sequence[StartFile]) -> None
         target = session.home.file(file.path)
         if file.replaces:
             _remove_if_unchanged(target, file.replaces.encode())
-        if target.exists() or (file.if_env and not session.spec.env.get(file.if_env)):
+        if file.if_env and not session.spec.env.get(file.if_env):
             continue
         try:
-            target.create(_render(session, file))
+            if not target.exists():
+                target.create(_render(session, file))
+            elif file.follows_env:
+                _update_variables(target, file, session.spec)
         except NotADirectoryError:
             continue  # A linked directory holds the user's own configuration.
         except OSError as error:
@@ -71,7 +74,28 @@ def _render(session: SessionFiles, file: StartFile) -> bytes:
     if file.resume_from and spec.session_ref:
         with suppress(OSError), session.cwd.file(file.resume_from).open() as source:
             return source.read(_MAX_COPY_BYTES)
+    return _expand(file.text, file, spec)
 
+
+def _update_variables(target: ConfinedFile, file: StartFile, spec: AgentSpec) -> None:
+    """Give the unedited paragraphs of a start file the session's current values, and keep the rest of the file."""
+    try:
+        with target.open() as existing:
+            stored = existing.read(_MAX_COPY_BYTES)
+    except OSError:
+        return  # A link leads to the user's own configuration.
+    content = stored
+    for paragraph in file.text.split("\n\n"):
+        fixed_parts = _PLACEHOLDER.sub("\0", paragraph).encode().split(b"\0")
+        if found := re.search(b".*".join(map(re.escape, fixed_parts)), content):
+            content = content[: found.start()] + _expand(paragraph, file, spec) + content[found.end() :]
+    if content != stored and len(stored) < _MAX_COPY_BYTES:
+        draft = target.directory.file(f"{target.name}.new")
+        draft.replace(content)
+        draft.move_to(target.name)
+
+
+def _expand(text: str, file: StartFile, spec: AgentSpec) -> bytes:
     def expand(match: re.Match[str]) -> str:
         if match["path"]:
             value = spec.start_directory if match["path"] == "cwd" else spec.home
@@ -80,7 +104,7 @@ def _render(session: SessionFiles, file: StartFile) -> bytes:
             value = value[-_SUFFIX_LENGTH:] if match["suffix"] else value
         return json.dumps(value, ensure_ascii=False)[1:-1] if file.path.endswith((".json", ".toml")) else value
 
-    return _PLACEHOLDER.sub(expand, file.text).encode()
+    return _PLACEHOLDER.sub(expand, text).encode()
 
 
 def session_arguments(spec: AgentSpec) -> list[str]:

@@ -20,6 +20,8 @@ class StartFile(Schema):
     """Content, with `{cwd}`, `{home}`, `{env:NAME}`, `{env:NAME:DEFAULT}` and `{env_suffix:NAME}` (20 characters)."""
     if_env: str = ""
     """A variable that must be set."""
+    follows_env: bool = False
+    """Whether each start updates the `{env:NAME}` values, in the paragraphs of `text` that nobody has edited."""
     resume_from: str = Field(default="", pattern="^[^/]*$", description="a file name")
     """File in the working directory to copy instead when resuming."""
     replaces: str = ""

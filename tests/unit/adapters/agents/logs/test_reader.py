@@ -196,6 +196,19 @@ def test_outdated_start_file_is_replaced_unless_it_was_edited(spec: AgentSpec, e
     assert Path(spec.home, "settings").read_text() == expected
 
 
+@pytest.mark.parametrize(
+    ("edit", "url", "expected"),
+    [("", "b\\1", '"b\\\\1"'), ("", "", '"default"'), ("own = 1\n", "b", '"a"')],
+)
+def test_start_file_follows_a_variable_until_its_paragraph_is_edited(spec: AgentSpec, edit, url, expected) -> None:
+    file = StartFile(path="c.toml", text='top = 1\n\n[x]\nurl = "{env:URL:default}"\nkey = 1\n', follows_env=True)
+    path = Path(spec.home, file.path)
+    write_start_files(open_files(replace(spec, env={"URL": "a"})), [file])
+    path.write_text(path.read_text().replace("top = 1", "top = 2").replace("[x]\n", f"[x]\n{edit}") + "[added]\n")
+    write_start_files(open_files(replace(spec, env={"URL": url})), [file])
+    assert path.read_text() == f"top = 2\n\n[x]\n{edit}url = {expected}\nkey = 1\n[added]\n"
+
+
 @pytest.mark.parametrize(("reply", "note"), [({}, ""), ({"reply": "half"}, REPEAT_NOTE)])
 def test_repeated_prompt_is_marked_if_the_earlier_turn_is_kept(spec: AgentSpec, reply: dict, note: str) -> None:
     spec, log = replace(spec, session_ref=REF), Path(spec.home, ".tool", "logs", f"{REF}.jsonl")
