@@ -9,6 +9,7 @@ from oah.adapters.agents.drivers.prompt_paths import ESCAPED_WARNING
 from oah.runtime.exec_records import ExecRecords
 from tests.support import eventually
 from tests.support.agents.conformance import SECONDS, unique
+from tests.support.agents.real_agents import chosen
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -109,3 +110,15 @@ def test_own_path_expands_beside_an_attachment_whose_paths_do_not(stack, agent):
     session.complete(prompt, attachments=[attach("ticket.txt", text)])
     assert spec in list_requests(stack)
     assert_unread(stack, marker)
+
+
+@pytest.mark.parametrize("driver", ["", "-headless"])
+@pytest.mark.parametrize("program", [each for each in ("gemini", "qwen", "pi", "copilot", "aider") if each in chosen()])
+def test_leading_slash_reaches_the_model_as_text(stack, program, driver):
+    stack.model.forget()
+    session = stack.new_session(program + driver)
+    for prompt in ("/quit", "/clear returns 500", "/tmp"):
+        session.complete(prompt)
+        assert stack.model.requests_containing(f"\\{prompt}")
+    assert "/quit" in session.history("/clear returns 500")
+    stack.fleet.client.close_session(session.id)

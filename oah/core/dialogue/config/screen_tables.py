@@ -82,7 +82,7 @@ class SubmitTable(Schema):
     commands: str = ""
     """Characters that start a command of the program, such as `/`."""
     guard: str = ""
-    """Prefix that makes such a prompt plain text. Without it, the prompt is refused."""
+    """Prefix that makes such a prompt plain text. Without any prefix, the prompt is refused."""
     guards: Mapping[str, str] = {}
     """Prefixes to use instead of `guard`, by a pattern for the prompt."""
     words: Strings = ()

@@ -58,7 +58,7 @@ class InjectionRules:
         commands: Leading characters that make a text a command.
         words: Whole texts that are commands, such as `exit`. The guard does not apply to them.
         guard: Prefix that neutralizes a leading command character. Without one, such text is rejected.
-        guards: Prefixes to use instead for the texts that match a pattern.
+        guards: Prefixes to use instead for the texts that match a pattern. They apply also without `guard`.
         pad: Matches texts that need a final space, because the submit key would complete or continue them.
         multiline: Whether newlines are allowed outside a bracketed paste.
         placeholders: Patterns shown in place of a large paste. Optional group 1 is its line or character count.
@@ -131,9 +131,10 @@ def plan_injection(
         return InputRejection("input_rejected", "the text is empty")
     if not command and " ".join(clean.split()).casefold() in rules.words:
         return _reject_command(f"the text {clean.strip()!r}")
-    if not command and _is_command(clean, rules) and not rules.guard:
+    guarded = clean if command else _add_guard(clean, rules)
+    if guarded is None:
         return _reject_command(f"a text that begins with {clean.lstrip(_INVISIBLE_CHARS)[0]!r}")
-    clean = clean if command else _add_guard(clean, rules)
+    clean = guarded
     if not bracketed:
         clean = _prepare_unbracketed(clean, rules, canonical=canonical, one_line=one_line)
         if not rules.multiline and "\n" in clean:
@@ -150,12 +151,15 @@ def plan_injection(
     return InjectionPlan(clean, framed, pause)
 
 
-def _add_guard(clean: str, rules: InjectionRules) -> str:
+def _add_guard(clean: str, rules: InjectionRules) -> str | None:
+    """Return the text as the program takes it for a prompt, or None for a command that no prefix neutralizes."""
     visible = clean.lstrip(_INVISIBLE_CHARS)
     for pattern, prefix in rules.guards:
         if pattern.search(visible):
             return prefix + visible
-    return rules.guard + clean.lstrip() if _is_command(clean, rules) else clean
+    if not _is_command(clean, rules):
+        return clean
+    return rules.guard + clean.lstrip() if rules.guard else None
 
 
 def _prepare_unbracketed(clean: str, rules: InjectionRules, *, canonical: bool, one_line: bool) -> str:

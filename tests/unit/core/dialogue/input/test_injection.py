@@ -10,6 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from oah.adapters.agents.profiles import load_profiles
+from oah.adapters.agents.terminal.matching import compile_re2
+from oah.core.dialogue.config.screen_profile import parse_screen_profile
 from oah.core.dialogue.input.answer_keys import AnswerKeys, build_answer_keys
 from oah.core.dialogue.input.injection import (
     MAX_LINE_BYTES,
@@ -97,6 +100,15 @@ def test_command_word_requires_command_flag(text: str) -> None:
 def test_guard_is_prepended_to_command_prefix() -> None:
     assert planned(" /clear", dataclasses.replace(PASTED, guard="- ")).text == "- /clear"
     assert planned("not /clear", dataclasses.replace(PASTED, guard="- ")).text == "not /clear"
+
+
+@pytest.mark.parametrize("name", ["aider", "copilot", "gemini", "pi", "qwen"])
+def test_built_in_profile_escapes_a_leading_slash_and_refuses_other_commands(name: str) -> None:
+    profile = load_profiles()[name]
+    rules = parse_screen_profile(profile.tables, compile_re2, source=profile.source).injection
+    assert [planned(text, rules).text for text in ("/start", " \u200b/quit")] == ["\\/start", "\\/quit"]
+    assert planned("/quit", rules, command=True).text == "/quit"
+    assert refused("!ls", rules) == "command_refused"
 
 
 def test_untypable_input_is_rejected_up_front() -> None:
