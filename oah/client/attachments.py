@@ -14,13 +14,12 @@ from oah.client.encoding import Ref
 from oah.client.keyed_session import KeyedSession
 from oah.client.results import ResultCalls
 from oah.client.sessions import SessionCalls
-from oah.core.options import MAX_ATTACHMENT_BYTES
+from oah.core.options import ATTACHMENT_DIRECTORY, MAX_ATTACHMENT_BYTES
 from oah.errors import InvalidRequest, PayloadTooLarge
 
 _MAX_INLINE_BYTES = 700_000
 """The limit for the files in one request together. In base64, they stay below the API's default limit."""
 _CONTENT = (os.PathLike, bytes, bytearray, memoryview)
-_DIRECTORY = ".oah-attachments"
 _SIGNATURES = {b"\x89PNG": ".png", b"\xff\xd8\xff": ".jpg", b"GIF8": ".gif", b"%PDF": ".pdf"}
 
 
@@ -42,7 +41,7 @@ def encode_attachments(client: FileCalls, session: Ref | KeyedSession, options: 
     @cache
     def open_directory() -> Ref:
         target = _open_session(client, session) if isinstance(session, KeyedSession) else session
-        client.upload_file(target, f"{_DIRECTORY}/.gitignore", "*\n")  # The files must not enter a diff.
+        client.upload_file(target, f"{ATTACHMENT_DIRECTORY}/.gitignore", "*\n")  # They must not enter a diff.
         return target
 
     attachments = list(given)
@@ -53,7 +52,7 @@ def encode_attachments(client: FileCalls, session: Ref | KeyedSession, options: 
             attachments[number] = {"name": name, "data": base64.b64encode(data).decode()}
         else:
             digest = hashlib.sha256(data).hexdigest()
-            attachments[number] = {"name": f"{_DIRECTORY}/{digest[:16]}/{name}", "sha256": digest}
+            attachments[number] = {"name": f"{ATTACHMENT_DIRECTORY}/{digest[:16]}/{name}", "sha256": digest}
             client.upload_file(open_directory(), attachments[number]["name"], data)
     return {**options, "attachments": attachments}
 

@@ -14,6 +14,8 @@ AGENT_SESSION_OPTIONS = ("model", "effort", "instructions", "permissions", "mcp_
 """The session options that a profile must support. A default for one agent does not apply to another."""
 AGENT_RUN_OPTIONS = ("attachments", "output_schema")
 """The run options that a profile must support."""
+ATTACHMENT_DIRECTORY = ".oah-attachments"
+"""Where the SDK uploads large attachments, below the working directory. Its files belong to their messages."""
 MAX_ATTACHMENT_BYTES = 20 * 1024 * 1024
 """The limit for all attachments of a run together."""
 INHERITED_HOSTS = "inherited_hosts"

@@ -16,6 +16,7 @@ from oah.adapters.system.secrets import pop_env_secrets
 from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.resources import ProcessResources, build_secrets, open_database
 from oah.controller.config import ControllerConfig, build_retention_rules
+from oah.core.options import MAX_ATTACHMENT_BYTES
 from oah.core.policy.maintenance.retention import get_home_retention
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
@@ -53,7 +54,7 @@ def open_session_storage(settings: Settings) -> Iterator[SessionStorage]:
 def _build(
     settings: Settings, store: Store, blobs: Blobs, secrets: Secrets, clock: Clock, telemetry: Telemetry
 ) -> SessionStorage:
-    snapshots = BlobSnapshots(blobs, limit=0)
+    snapshots = BlobSnapshots(blobs, limit=MAX_ATTACHMENT_BYTES)
     closer = IdleSessionCloser(
         sessions=store.retention.sessions,
         repositories=store.repositories,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import io
 import logging
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -10,6 +12,8 @@ from datetime import timedelta
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import is_snapshot_key
+from oah.core.model.storage.session_file import FileEntry
+from oah.core.options import ATTACHMENT_DIRECTORY, MAX_ATTACHMENT_BYTES
 from oah.core.policy.maintenance.idle_sessions import (
     CLONE_FILES,
     WORKTREE_FILES,
@@ -27,7 +31,7 @@ from oah.ports.repositories import Forge
 from oah.ports.secrets import Secrets, require_secret
 from oah.ports.store.maintenance.session_storage import SessionStorageStore
 from oah.ports.store.repositories import RepositoryStore
-from oah.ports.workdir import Snapshots
+from oah.ports.workdir import ReadableDirectory, Snapshots
 from oah.services.repositories.definitions import read_repository
 
 log = logging.getLogger(__name__)
@@ -113,8 +117,11 @@ class IdleSessionCloser:
         )
 
     def _is_empty(self, session: Session) -> bool:
+        """Return whether the working directory has only unchanged attachments, which belong to the conversation."""
         directory = self.snapshots.open(session)
-        return directory is not None and not directory.entries("")
+        if directory is None:
+            return False
+        return all(_has_only_attachments(directory, each) for each in directory.entries(""))
 
     def _check_pull_request(self, session: Session) -> KeepReason | None:
         url = None if session.checkout is None else session.checkout.pull_request_url
@@ -136,3 +143,22 @@ class IdleSessionCloser:
 
 def _kind_of_work(session: Session) -> KeepReason:
     return KeepReason.UNAPPLIED if session.repository is None else KeepReason.UNPUBLISHED
+
+
+def _has_only_attachments(directory: ReadableDirectory, top: FileEntry) -> bool:
+    """Return whether an entry is the SDK's directory, in which each folder is named after the digest of its files."""
+    if (top.name, top.type) != (ATTACHMENT_DIRECTORY, "directory"):
+        return False
+    folders = [each for each in directory.entries(top.name) if each.name != ".gitignore"]
+    return all(each.type == "directory" and _matches_its_name(directory, each.name) for each in folders)
+
+
+def _matches_its_name(directory: ReadableDirectory, digest: str) -> bool:
+    folder = f"{ATTACHMENT_DIRECTORY}/{digest}"
+    for entry in directory.entries(folder):
+        if entry.type != "file" or (entry.size or 0) > MAX_ATTACHMENT_BYTES:
+            return False
+        directory.read(f"{folder}/{entry.name}", content := io.BytesIO())
+        if hashlib.sha256(content.getbuffer()).hexdigest()[:16] != digest:
+            return False
+    return True

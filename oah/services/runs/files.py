@@ -17,6 +17,7 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.home import HomeMode
 from oah.core.model.storage.session_file import FileEntry, Upload, normalize_path
+from oah.core.options import ATTACHMENT_DIRECTORY
 from oah.errors import Conflict, NotFound, RequestError, Unavailable
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.store.protocol import OwnerStore, RunStore
@@ -61,14 +62,15 @@ class SessionFiles:
     def carry_uploads(self, source: Session, fork: Session, since: RunId | None) -> list[str]:
         """Upload to a new fork the files that its source has received since a run started, as they are now.
 
-        Returns the paths that could not be copied. A file that the agent has deleted is left out.
+        Returns the paths that could not be copied. A file that the agent has deleted is left out, and so are
+        the attachments of the later messages, which the fork does not have.
         """
         if fork.home is not None and fork.home.place:  # The request is repeated, and the fork has run.
             return []
         failed, present = [], self.uploads.pending_sizes(fork.id)
         for path, is_executable in self.uploads.list_since(source.id, since).items():
             try:
-                if path not in present:
+                if path not in present and not path.startswith(f"{ATTACHMENT_DIRECTORY}/"):
                     self.download(source, path, content := io.BytesIO())
                     self.uploads.add(fork.id, Upload(path, content.getvalue(), is_executable))
             except NotFound:

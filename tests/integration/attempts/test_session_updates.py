@@ -142,6 +142,19 @@ def test_large_attachment_is_uploaded_and_small_ones_are_inline(site, tmp_path):
     assert (small["name"], "data" in small, given["name"]) == ("attachment-2.pdf", True, "a.txt")
 
 
+def test_rewind_drops_a_large_attachment_with_its_message(site):
+    def send(content):
+        site.session = KeyedSession("ticket-7", AGENT)
+        return site.run(attachments=[content * 1_000_000])
+
+    send(b"k")
+    site.agent.will(failure("provider_error"))
+    site.client.fork_session(send(b"d")["session_id"], rewind=True)
+    site.result(submit(site))
+    attached = Path(site.agent.turns[-1].spec.cwd).glob(".oah-attachments/*/*")
+    assert [each.read_bytes()[:1] for each in attached] == [b"k"]
+
+
 def test_workspace_lets_idle_sessions_with_files_expire(site):
     site.agent.will(write("reply.txt", reply(tree_empty=True)))
     session = site.result(submit(site))["session_id"]

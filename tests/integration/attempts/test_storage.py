@@ -270,6 +270,14 @@ def test_verdict_is_remembered_until_the_session_changes(site, storage):
     assert drain_and_decide(site, storage) == {"ses_1": None}
 
 
+def test_large_attachment_keeps_a_session_open_only_if_the_agent_has_edited_it(site, storage):
+    for script in (":", "sed -i s/x/y/ .oah-attachments/*/*"):
+        site.open_session()
+        site.agent.will(script)
+        assert site.run(attachments=[b"x" * 1_000_000])["code"] is None
+    assert drain_and_decide(site, storage) == {"ses_1": None, "ses_2": "has_files"}
+
+
 def test_closed_session_explains_its_refusals(site, storage, command):
     start_session(site, "echo > file", repository=None)
     assert drain_and_decide(site, storage) == {"ses_1": "has_files"}
