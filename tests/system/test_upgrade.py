@@ -1,12 +1,15 @@
 """Upgrade from each release: the package, a running deployment, and the scripts that were written for it."""
 
+import base64
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
 from pathlib import Path
 
 import psycopg
@@ -17,10 +20,13 @@ from oah.adapters.mock_model import mock_model
 from oah.adapters.sql.migrate import list_revisions
 from oah.cli.supervisor.process import spawn_child
 from oah.client import Client, KeyedSession
+from oah.services.maintenance.erasure import Eraser
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import RELEASES, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
 from tests.support.agents import acp_agent, continuing_agent, real_agents
+from tests.support.agents.scripted_agent import reply
+from tests.support.harnesses.api import SwitchablePort
 from tests.support.harnesses.delegation import (
     AGENT,
     OTHER,
@@ -37,6 +43,7 @@ from tests.support.mocks.git_server import SSH, Server
 from tests.support.plugins.warm import warm
 from tests.support.samples.git_repos import git
 from tests.support.servers.gitea import gitea_server
+from tests.support.servers.shifted_clock import ShiftedRedis, shift_python
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(600)
@@ -416,6 +423,62 @@ def test_updated_keyed_session_and_its_queued_runs_continue_after_a_rollback(rel
         assert "while-busy" not in json.dumps(old.run(pending["id"]))
 
 
+def submit_with(site, value, **options):
+    ticket = KeyedSession("ticket-7", AGENT, update=True, env={"VALUE": value})
+    return site.client.submit(ticket, json.dumps(["echo $VALUE >> log"]), **options)
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_requeued_runs_get_the_settings_that_the_release_itself_would_give_them(release, site, short_tmp):
+    """The release applies a request at its run's first start. Any other attempt has the settings applied last."""
+    start_worker(site)
+    finished = submit_with(site, "finished")
+    first = Player(site)
+    interrupted, unstarted = (submit_with(site, value) for value in ("interrupted", "unstarted"))
+    site.client.cancel_many([interrupted["id"], unstarted["id"]])
+    latest = submit_with(site, "latest")
+    first.end(script="touch log")
+    Player(site).end()
+    site.result(latest["id"])
+    for run in (interrupted, finished, unstarted):
+        site.client.requeue(run)
+    assert Player(site).turn.env["VALUE"] == "interrupted"
+
+    with roll_back(site, release, short_tmp) as old:
+        assert old.wait(unstarted["id"], timeout=180)["status"] == "completed"
+        assert old.download_file(finished["session_id"], "log").split() == [b"interrupted"] * 2 + [b"unstarted"]
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_erased_key_starts_empty_after_a_rollback_and_an_unfinished_erasure_waits(release, site, short_tmp):
+    start_worker(site)
+    runs = []
+    for key in ("erased", "erasing", "neighbour"):
+        runs.append(site.client.submit(KeyedSession(key, AGENT), "Work."))
+        Player(site).end(reply(tree_empty=True), script=f"echo {key} > log")
+        site.result(runs[-1]["id"])
+    site.worker.await_empty()
+    erased, erasing, neighbour = (run["session_id"] for run in runs)
+    assert site.client.erase(key="erased")["state"] == "erased"
+    resources, blobs = site.resources, SwitchablePort(site.resources.blobs)
+    ports = {name: getattr(resources, name) for name in ("store", "broker", "clock", "ids", "telemetry")}
+    eraser = Eraser(**ports, blobs=blobs)
+    blobs.off()
+    erasure = eraser.start(site.store.erasures.plan_erasure("default", [erasing]), None, cancel=False, by="test")
+
+    with roll_back(site, release, short_tmp) as old:
+        assert {each["id"]: each["state"] for each in old.sessions()} == {erasing: "closed", neighbour: "open"}
+        assert {each["subject"] for each in old.audit(action="session.erased")} == {erased, erasing}
+        for key, log in (("erased", b"old\n"), ("erasing", b"old\n"), ("neighbour", b"neighbour\nold\n")):
+            run = old.execute('["echo old >> log"]', session=KeyedSession(key, AGENT), timeout=180, check=True)
+            assert old.download_file(run["session_id"], "log") == log
+
+    blobs.on()
+    eraser.advance_all()
+    assert site.store.erasures.get_erasure(erasure.id, None).finished_at
+    assert len(site.store.sessions.list_sessions(None).items) == 3
+
+
 PROVIDER_FAULTS = {
     "provider_authentication": "API error: 401",
     "provider_rate_limit": "API error: 429",
@@ -676,3 +739,74 @@ def test_keyed_conversation_lasts_through_deploys_and_a_rejected_message(release
         ticket = KeyedSession("ticket-7")
         assert say("after-the-rollback", check=True)["session_id"] == session["id"]
         assert model_got("first-message", "New rules.", "after-the-rollback")
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("agent", ["claude-code-direct", "codex-direct"])
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_key_keeps_its_first_message_and_attachment_for_90_days(release, agent, short_tmp):
+    """The days end at the real time, so no file seems older than it is. Every period of retention has its default."""
+
+    @contextmanager
+    def on_day(day, *, disk, old=False):
+        """Run retention, and then a deployment whose worker has this disk. The other disks are lost."""
+        redis.shift((day - 90) * 86_400)
+        env = shift_python(short_tmp / "python", days=day - 90) | {"OAH_HOMES_MODE": "archived"}
+        env |= {"PATH": real_agents.path(real_agents.package_of(agent)), "OAH_WORKER__PROFILES": f'["{agent}"]'}
+        env |= {"OAH_BLOBS_DIR": str(short_tmp / "blobs"), "OAH_WORKER__PRESSURE__LOAD": "0"}
+        env["PYTHONPATH"] += f":{release if old else ROOT}"
+        for other in set(short_tmp.glob("disk-*")) - {short_tmp / disk}:
+            shutil.rmtree(other)
+        own = {"worker-1": {"OAH_DATA_DIR": str(short_tmp / disk)}}
+        options = {"workers": 1, "lease_seconds": 30, "ready_within": 180}
+        with Fleet(short_tmp / "d", redis_url=redis.url, env=env, own=own, **options) as fleet:
+            assert [each["version"] for each in fleet.client.workers()] == [release.name if old else __version__]
+            run_cli(short_tmp, "db", "prune", **fleet.plan.env, OAH_REDIS_URL=redis.url)
+            yield fleet.client
+
+    def say(client, text, **options):
+        model.requests.clear()
+        return client.execute(text, session=ticket, timeout=300, **options)
+
+    def reject(client):
+        assert say(client, "forbidden-word")["status"] == "failed"
+
+    def rewind(client):
+        client.fork_session(client.sessions(key="ticket-7", state="open")[0], rewind=True)
+
+    def list_inputs(client):
+        return [run["input"] for run in client.runs()]
+
+    redis = ShiftedRedis()
+    redis.start()
+    with ExitStack() as stack:
+        stack.callback(redis.remove)
+        model = stack.enter_context(mock_model())
+        model.reject("forbidden-word")
+        variables = real_agents.environment(agent, model.url, short_tmp / "config")
+        ticket = KeyedSession("ticket-7", agent, env=variables, permissions="all")
+        attachment = {"name": "first.bin", "data": base64.b64encode(b"attached-content\n\0").decode()}
+
+        with on_day(0, disk="disk-1", old=True) as client:
+            first = say(client, "first-message", attachments=[attachment], check=True)
+            assert (datetime.now(UTC) - datetime.fromisoformat(client.run(first["id"])["created_at"])).days == 90
+        with on_day(35, disk="disk-1", old=True) as client:
+            assert list_inputs(client) == []
+            say(client, "second-message", check=True)
+        with on_day(40, disk="disk-1") as client:
+            reject(client)
+        with on_day(75, disk="disk-2") as client:
+            assert list_inputs(client) == ["second-message"]
+            rewind(client)
+            say(client, "third-message", check=True)
+            reject(client)
+        with on_day(90, disk="disk-3") as client:
+            assert len(list((short_tmp / "blobs/homes").glob("*/*.snapshot"))) <= 2
+            rewind(client)
+            say(client, "fourth-message", check=True)
+            known = max((json.dumps(each.body) for each in model.requests), key=len)
+            assert all(f"{each}-message" in known for each in ("first", "second", "third", "fourth"))
+            [path] = set(re.findall(r"file://(/[^)]+/first\.bin)", known))
+            program = real_agents.PROGRAMS[real_agents.program_of(agent)]
+            say(client, model.plan(program.call_shell(f"head -n 1 {path}", escalate=False), "Read."), check=True)
+            assert "attached-content" in json.dumps(model.requests[-1].body)

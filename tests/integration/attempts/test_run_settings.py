@@ -119,9 +119,10 @@ class Conversation:
         self.follow()
 
 
-def test_every_attempt_has_the_settings_of_its_run(site):
-    conversation = Conversation(site, seed=1)
-    steps = ["retry", "retry", "lose_worker", "sleep", "patch", "patch", "rewind"]
+@pytest.mark.parametrize(("seed", "rounds"), [(1, 1), *((seed, 2) for seed in range(2, 7))])
+def test_every_attempt_has_the_settings_of_its_run(site, seed, rounds):
+    conversation = Conversation(site, seed)
+    steps = ["retry", "retry", "lose_worker", "sleep", "patch", "patch", "rewind"] * rounds
     conversation.random.shuffle(steps)
     for step in ["retry", *steps, "retry"]:
         getattr(conversation, step)()

@@ -1,4 +1,4 @@
-"""Valkey and PostgreSQL servers with adjustable wall clocks, using libfaketime."""
+"""Valkey, PostgreSQL and Python processes with adjustable wall clocks, using libfaketime."""
 
 from __future__ import annotations
 
@@ -35,9 +35,26 @@ class Shift:
     def set(self, seconds: float) -> None:
         """Set the offset in seconds."""
         fresh = self._path.with_suffix(".new")
-        fresh.write_text(f"{seconds:+g}s\n")
+        fresh.write_text(f"{seconds:+f}s\n")
         fresh.chmod(0o644)
         fresh.rename(self._path)  # Rename atomically so that readers never see a partial file.
+
+
+_PYTHON_STARTUP = """
+import os, select, time
+
+time.sleep = lambda seconds: select.select([], [], [], seconds) and None
+os.environ.pop("LD_PRELOAD", None)
+"""
+"""libfaketime breaks the system call behind `time.sleep`, so the processes that this one starts keep the real time."""
+
+
+def shift_python(directory: Path, *, days: int) -> dict[str, str]:
+    """Return the variables that shift a Python process's wall clock. Files keep their real times."""
+    directory.mkdir(exist_ok=True)
+    (directory / "sitecustomize.py").write_text(_PYTHON_STARTUP)
+    shift = {"LD_PRELOAD": faketime(), "FAKETIME": f"{days:+}d", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    return {**shift, "NO_FAKE_STAT": "1", "PYTHONPATH": str(directory)}
 
 
 class ShiftedRedis(RealServer):

@@ -6,6 +6,10 @@ two ways:
 - A *request* brings settings for itself and for later runs. Before they replace the session's, the earlier runs get a
   copy of the old ones in `run_settings`. A request to a busy session waits in its run's options until that run starts.
 - An *explicit update* corrects the session, every copy, and the waiting requests of finished runs.
+
+Release 0.9.0 knows no copies: it moves every request to the session when its run starts. A request that applies only to
+its own run therefore stays in that run's options, marked as *kept*, until the next request. After a rollback, the run's
+later attempts then have the settings that 0.9.0 would have given them.
 """
 
 from __future__ import annotations
@@ -52,6 +56,8 @@ _REQUESTS = select(
     *pick_columns(runs, ("id", "options", "actor", "created_at", "position", "recovery", "settings_version"))
 )
 _MAY_HAVE_REQUEST = cast(runs.c.options, Text).contains(f'"{PENDING_SETTINGS}"')
+_KEPT = "kept_for_rollback"
+_MAY_HAVE_KEPT_REQUEST = cast(runs.c.options, Text).contains(f'"{_KEPT}"')
 _IS_RUNS_COPY = (run_settings.c.session_id == runs.c.session_id) & (run_settings.c.version == runs.c.settings_version)
 _ACTIVE_COPY = select(run_settings.c.settings).where(runs.c.session_id == sessions.c.id, text(ACTIVE), _IS_RUNS_COPY)
 SELECT_ACTING_SESSION = select(*pick_columns(sessions, SESSION_COLUMNS), _ACTIVE_COPY.scalar_subquery())
@@ -88,7 +94,9 @@ def change_settings(
             code="session_busy",
             hint="wait for the run, or cancel it",
         )
-    if not is_request:
+    if is_request:
+        _drop_kept_requests(transaction.connection, session_id)
+    else:
         _correct_earlier_runs(transaction.connection, session_id, columns)
     _replace_settings(transaction, before, after, keepers=true() if is_request else None, by=by)
 
@@ -112,10 +120,8 @@ def apply_requests(transaction: Transaction, fence: RunFence) -> bool:
             session = after
     if (request := _read_request(run)) is not None:
         version = None if _is_current(run) else _add_copy(connection, apply_columns(session, request))
-        options = {name: value for name, value in run.options.items() if name != PENDING_SETTINGS}
-        connection.execute(
-            update(runs).filter_by(id=run.id).values(options=options or null(), settings_version=version)
-        )
+        _drop_kept_requests(connection, session.id)
+        _write_request(connection, run, None if version is None else {**request, _KEPT: True}, settings_version=version)
     return True
 
 
@@ -127,7 +133,25 @@ def delete_unused_copies(connection: Connection, session_ids: Collection[str]) -
 
 def _read_request(run: Row[Any]) -> Mapping[str, Any] | None:
     request: Mapping[str, Any] | None = decode_description(run.options).get(PENDING_SETTINGS)
-    return request
+    return None if request is None or _KEPT in request else request
+
+
+def _write_request(connection: Connection, run: Row[Any], request: Mapping[str, Any] | None, **values: Any) -> None:
+    options = {name: value for name, value in run.options.items() if name != PENDING_SETTINGS}
+    options |= {} if request is None else {PENDING_SETTINGS: request}
+    connection.execute(update(runs).filter_by(id=run.id).values(options=options or null(), **values))
+
+
+def _list_kept_requests(connection: Connection, session_id: SessionId) -> list[Row[Any]]:
+    if not connection.scalar(select(exists().where(run_settings.c.session_id == session_id))):
+        return []
+    rows = connection.execute(_REQUESTS.where(runs.c.session_id == session_id, _MAY_HAVE_KEPT_REQUEST))
+    return [row for row in rows if _KEPT in decode_description(row.options).get(PENDING_SETTINGS, ())]
+
+
+def _drop_kept_requests(connection: Connection, session_id: SessionId) -> None:
+    for run in _list_kept_requests(connection, session_id):
+        _write_request(connection, run, None)
 
 
 def _is_current(run: Row[Any]) -> bool:
@@ -186,10 +210,9 @@ def _correct_earlier_runs(connection: Connection, session_id: SessionId, columns
             this = update(run_settings).filter_by(session_id=session_id, version=copy.version)
             connection.execute(this.values(settings=settings))
     finished = _REQUESTS.where(runs.c.session_id == session_id, text(ENDED), _MAY_HAVE_REQUEST)
-    for run in connection.execute(finished).all():
-        if (request := _read_request(run)) is not None:
-            options = {**run.options, PENDING_SETTINGS: merge_columns(request, columns)}
-            connection.execute(update(runs).filter_by(id=run.id).values(options=options))
+    waiting = [run for run in connection.execute(finished) if _read_request(run) is not None]
+    for run in (*waiting, *_list_kept_requests(connection, session_id)):
+        _write_request(connection, run, merge_columns(run.options[PENDING_SETTINGS], columns))
 
 
 def _require_lasting_change(connection: Connection, changed: Session, columns: Mapping[str, Any]) -> None:
