@@ -32,6 +32,7 @@ LOOKUP_INDEXES = {
     "ix_dead_letters_session_id": "dead_letters (session_id) WHERE session_id IS NOT NULL",
     "ix_idempotency_keys_run_id": "idempotency_keys (run_id)",
     "ix_worker_commands_run_id": "worker_commands (run_id) WHERE run_id IS NOT NULL",
+    "ix_audit_conversation": "audit (conversation) WHERE conversation IS NOT NULL",
 }
 """The definition of each index. It starts with the table's name, which the builder qualifies with the schema."""
 

@@ -1,19 +1,23 @@
-"""An erasure leaves none of a conversation's content in any store or on any disk, and touches nothing else."""
+"""An erasure leaves none of a conversation's content in any store or on any disk, and touches nothing else.
 
-import base64
+`tests/process/fleet/test_erasure.py` does the same with real processes, and with every field of the API.
+"""
+
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
-from oah.adapters.homes.snapshots.store import zstd
 from oah.adapters.sql.schema.runs import metadata
+from oah.bootstrap.maintenance.retention import declare_retention_duties
 from oah.cli.main import oah
 from oah.client import Client, KeyedSession
+from oah.controller.config import build_controller_config
 from oah.errors import Conflict, Forbidden, NotFound
 from oah.services.maintenance.erasure import Eraser
 from tests.support import eventually
 from tests.support.agents.scripted_agent import ASK, failure, hold, reply
+from tests.support.checks import markers
 from tests.support.harnesses.api import SwitchablePort
 from tests.support.harnesses.attempts import AGENT
 from tests.support.harnesses.store_driver import RawDatabase
@@ -47,34 +51,12 @@ def test_every_table_is_classified():
     assert sorted(metadata.tables) == sorted(" ".join(TABLES.values()).split())
 
 
-def read_redis(site):
+def find_marker(site, marker):
     def call(*words):
         return site.resources.broker._connection.execute([words])[0]
 
-    readers = {"string": ["GET"], "hash": ["HGETALL"], "set": ["SMEMBERS"], "stream": ["XRANGE", "-", "+"]}
-    readers |= {"list": ["LRANGE", 0, -1], "zset": ["ZRANGE", 0, -1], "none": ["TYPE"]}
-    contents = {}
-    for key in call("KEYS", "*"):
-        kind = call("TYPE", key)
-        command, *arguments = readers[kind.decode() if isinstance(kind, bytes) else kind]
-        contents[repr(key)] = repr((key, call(command, key, *arguments))).encode()
-    return contents
-
-
-def find_marker(site, marker):
-    """Return the tables, Redis keys and files that contain a marker, also in base64 or compressed."""
-    forms = (marker.encode(), base64.b64encode(marker.encode())[:12])
-    with RawDatabase(site.database_url).connect() as query:
-        contents = {name: repr(query(f"SELECT * FROM {name}")).encode() for name in metadata.tables}
-    contents |= read_redis(site)
-    for path in site.root.rglob("*"):
-        if path.is_file() and ".db" not in path.name:
-            data = path.read_bytes()
-            is_compressed = data.startswith(b"\x28\xb5\x2f\xfd")
-            contents[str(path.relative_to(site.root))] = bytes(path) + (
-                zstd.decompress(data) if is_compressed else data
-            )
-    return sorted(name for name, content in contents.items() if any(form in content for form in forms))
+    stores = markers.read_tables(site.database_url) | markers.read_redis(call)
+    return markers.find_marker(stores | markers.read_files(site.root), marker)
 
 
 def act(site, marker, result):
@@ -130,11 +112,10 @@ def converse(site, marker):
 
 
 def finish(site, erasure):
-    """Continue an erasure as the leader does."""
-    resources = site.resources
-    ports = {name: getattr(resources, name) for name in ("store", "broker", "clock", "ids", "telemetry")}
-    eraser = Eraser(**ports, blobs=resources.blobs)
-    eventually(lambda: eraser.advance_all() or site.client.erasure(erasure)["state"] == "erased", within=30)
+    """Run the leader's duty until the erasure has finished."""
+    rules = build_controller_config(site.resources.settings, site.resources.recovery_overrides())
+    [duty] = (each for each in declare_retention_duties(site.resources, rules) if each.name == "finish_erasures")
+    eventually(lambda: duty.work(lambda: True) or site.client.erasure(erasure)["state"] == "erased", within=30)
 
 
 def test_erasure_leaves_nothing_of_a_conversation_and_all_of_its_neighbour(site):

@@ -200,6 +200,8 @@ MOVED = (
     "system/agents/test_automatic_reviews.py::*",
     "system/agents/test_pull_requests.py::*",
     "system/agents/test_watched_repository.py::test_outsiders_*",
+    # tests/integration/attempts erases a conversation from two disks.
+    "process/fleet/test_erasure.py::*",
     # The leak test with busy threads stays.
     "process/terminals/test_terminal_leaks.py::test_thousands_*",
     "process/terminals/test_terminal_leaks.py::test_programs_*",
@@ -240,6 +242,8 @@ KEPT = (
     "system/agents/test_changed_settings.py::test_saved_approval_*-direct]",
     "system/agents/test_changed_settings.py::*[model-*-direct]",
     "system/agents/test_changed_settings.py::test_every_setting_*",
+    "system/agents/test_changed_settings.py::test_new_session_*[claude-code-direct]",
+    "system/agents/test_changed_settings.py::test_new_key_*[codex-direct]",
     "system/agents/test_prompt_text.py::*[claude-code-direct]",
     "system/agents/test_prompt_text.py::test_prompt_*[claude-code-headless]",
     "system/agents/test_daily_work.py::*[codex-direct:mcp_server]",
@@ -265,6 +269,9 @@ SLOW_VARIANTS = (
     *(f"model/test_scaling_faults.py::test_random_faults_*[{seed}]" for seed in range(2, 6)),
     *(f"model/test_snapshot_machine.py::test_runs_start_*[{seed}]" for seed in (2, 3)),
     *(f"model/test_watch_life.py::test_no_run_*[3-{seed}-sqlite]" for seed in (1, 2)),
+    *(f"integration/attempts/test_run_settings.py::test_every_attempt_*[{seed}-2]" for seed in range(2, 7)),
+    # The same count stays for 20,000 runs.
+    "integration/maintenance/test_conversation_reads.py::*-1000000]",
     # The changes of the index stay, and the tests of `apply` keep the shapes.
     "integration/attempts/test_reviewed_diff.py::test_sessions_diff_*[shape-*",
     # The same machine stays on Valkey, and fakeredis keeps the broker's contract.

@@ -12,6 +12,7 @@ from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import in_values, now
 from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.maintenance.audit_details import clear_details, clear_linked_details
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
 from oah.adapters.sql.runs.conversations import select_conversation
 from oah.adapters.sql.runs.list_filters import list_conditions
@@ -20,7 +21,7 @@ from oah.adapters.sql.schema.bus import bus_tables
 from oah.adapters.sql.schema.delegation import delegations
 from oah.adapters.sql.schema.erasures import erased_sessions, erasures
 from oah.adapters.sql.schema.fleet import breaker_holds, schedule_firings, schedules
-from oah.adapters.sql.schema.maintenance import audit, dead_letters, webhook_deliveries, webhooks
+from oah.adapters.sql.schema.maintenance import dead_letters, webhook_deliveries, webhooks
 from oah.adapters.sql.schema.messaging import agent_messages, mailboxes, message_keys, messages
 from oah.adapters.sql.schema.runs import (
     ACTIVE,
@@ -146,7 +147,7 @@ class ErasureRepository(Repository):
                 select(worker_commands.c.request_id).where(worker_commands.c.run_id.in_(run_ids))
             )
             _delete(connection, [*run_ids, *filter(None, steers)], idempotency_keys.c.run_id)
-            _clear_audit_entries(connection, run_ids)
+            clear_details(connection, run_ids)
             _delete(connection, run_ids, worker_commands.c.run_id, run_steps.c.run_id, run_attempts.c.run_id, runs.c.id)
 
     def delete_session(self, session_id: SessionId) -> None:
@@ -161,7 +162,8 @@ class ErasureRepository(Repository):
             letters = connection.scalars(select(dead_letters.c.id).filter_by(session_id=session_id))
             own_schedules = select(schedules.c.id).filter_by(workspace_id=workspace_id, session_id=session_id)
             schedule_ids = connection.scalars(own_schedules).all()
-            _clear_audit_entries(connection, [session_id, *letters, *schedule_ids])
+            clear_details(connection, [session_id, *letters, *schedule_ids])
+            clear_linked_details(connection, session_id)
             _delete(connection, schedule_ids, schedule_firings.c.schedule_id, schedules.c.id)
             _empty_mailbox(connection, session_id)
             is_webhook = webhook_deliveries.c.webhook_id.in_(select(webhooks.c.id))
@@ -216,13 +218,6 @@ def _list_forks(connection: Connection, session_ids: Collection[SessionId]) -> s
 def _delete(connection: Connection, values: Sequence[str], *columns: Column[Any]) -> None:
     for column in columns if values else ():
         connection.execute(delete(column.table).where(column.in_(values)))
-
-
-def _clear_audit_entries(connection: Connection, subjects: Sequence[str]) -> None:
-    """Remove the details, such as an answer or a reason. The time, the actor and the action stay."""
-    entries = select(audit.c.id, audit.c.workspace_id).where(audit.c.subject.in_(subjects))
-    for entry in connection.execute(entries.where(audit.c.action != "session.erased")).all():
-        connection.execute(update(audit).filter_by(id=entry.id).values(data={"workspace_id": entry.workspace_id}))
 
 
 def _empty_mailbox(connection: Connection, session_id: SessionId) -> None:

@@ -19,6 +19,7 @@ from oah.adapters.sql.bus.repository import BusRepository
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
 from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.maintenance.audit_details import SESSION_NAMES, link_run_entries, link_session_entries
 from oah.adapters.sql.maintenance.session_storage import SessionStorageRepository, record_activity
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
 from oah.adapters.sql.runs.conversations import list_anchoring_runs
@@ -288,6 +289,7 @@ class RetentionRepository(Repository):
             ids = connection.execute(still_deletable).scalars().all()
             record_activity(connection, free)
             keep_uncounted_endings(connection, ids)
+            link_run_entries(connection, ids)
             for table in (run_steps, run_attempts):
                 connection.execute(delete(table).where(table.c.run_id.in_(ids)))
             connection.execute(delete(runs).where(runs.c.id.in_(ids)))
@@ -359,13 +361,16 @@ def _prune_table(
     if spec.table is jobs:
         deletable = select(jobs.c.id).where(*conditions)
         connection.execute(delete(job_items).where(job_items.c.job_id.in_(deletable)))
-    deleted = connection.execute(delete(spec.table).where(*conditions).returning(keys[0])).scalars().all()
+    returned = SESSION_NAMES if spec.table is sessions else keys[:1]
+    rows = connection.execute(delete(spec.table).where(*conditions).returning(*returned)).all()
+    deleted = [row[0] for row in rows]
     if spec.table is agent_messages:
         connection.execute(delete(messages).where(messages.c.id.in_(deleted)))
     if spec.table is sessions:  # expire their mailboxes for the sweep to delete
         related = update(mailboxes).where(mailboxes.c.session_id.in_(deleted))
         connection.execute(related.values(session_id=None, expires_at=now()))
         _record_deletions(connection, deleted, limit=limit)
+        link_session_entries(connection, rows)
     return PruneResult(len(deleted), next_cursor)
 
 

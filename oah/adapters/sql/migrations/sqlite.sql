@@ -55,7 +55,7 @@ CREATE TABLE audit (
 	actor TEXT NOT NULL,
 	action TEXT NOT NULL,
 	subject TEXT NOT NULL,
-	data JSON DEFAULT '{}' NOT NULL, workspace_id TEXT,
+	data JSON DEFAULT '{}' NOT NULL, workspace_id TEXT, conversation TEXT,
 	CONSTRAINT pk_audit PRIMARY KEY (id)
 );
 
@@ -952,6 +952,8 @@ CREATE INDEX ix_agent_messages_session_id_seq ON agent_messages (session_id, seq
 CREATE INDEX ix_agent_messages_unsettled ON agent_messages (session_id, seq) WHERE state IN ('queued', 'delivered');
 
 CREATE INDEX ix_audit_at ON audit (at);
+
+CREATE INDEX ix_audit_conversation ON audit (conversation) WHERE conversation IS NOT NULL;
 
 CREATE INDEX ix_audit_subject ON audit (subject);
 

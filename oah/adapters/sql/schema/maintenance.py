@@ -171,6 +171,8 @@ audit = Table(
     Column("data", Json, nullable=False, server_default="{}"),
     # Null for deployment-wide entries, which are visible only with access to all workspaces.
     Column("workspace_id", Text),
+    # Set when retention deletes the subject, so that an erasure still finds the entry.
+    Column("conversation", Text),
     Index("ix_audit_at", "at"),
     Index("ix_audit_subject", "subject"),
     Index("ix_audit_workspace_id", "workspace_id"),

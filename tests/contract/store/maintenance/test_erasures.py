@@ -1,9 +1,13 @@
-"""An erasure deletes a run's request from the event bus, but only if that request has started the run."""
+"""An erasure finds the records that do not name their session: bus requests, and audit entries of expired runs."""
+
+from datetime import timedelta
 
 import pytest
 
 from oah.core.model.messaging.bus import RELAY, InboxState
+from oah.core.policy.maintenance.retention import RetentionKind
 from oah.core.policy.messaging.bus import encode_frame
+from oah.ports.store.access.audit import AuditFilter
 from oah.ports.store.messaging.bus import Arrival
 from tests.support.harnesses.bus import make_envelope
 
@@ -20,3 +24,27 @@ def test_bus_request_goes_with_its_own_run(store, store_driver, target, left):
     store.erasures.delete_runs("s1", store.erasures.take_runs("era_1", "s1", limit=10))
     counts = [store_driver.behind.query(f"SELECT count(*) FROM {table}")[0][0] for table in ("runs", "bus_inbox")]
     assert counts == [0, left]
+
+
+@pytest.mark.parametrize("key", [None, "ticket-7"])
+def test_audit_details_go_even_if_retention_has_deleted_their_run(store, store_driver, key):
+    def list_notes():
+        return sorted(each.data.get("note", "") for each in store.audit_log.list_audit_entries(notes).items)
+
+    notes = AuditFilter(action="run.noted")
+    for session in ("s2", "s3"):
+        store_driver.session(session)
+    for session in ("s1", "s2"):
+        store_driver.submit(session, f"r-{session}")
+        store_driver.settle(store_driver.start(session))
+        store.runs.annotate_run(f"r-{session}", None, f"about {session}")
+    for session in ("s1", "s2", "s3"):
+        store.sessions.close_session(session, None)
+    store_driver.behind.query("UPDATE sessions SET caller_key = ? WHERE id <> 's2'", key)
+    store.retention.prune(RetentionKind.EVENTS, timedelta(0), after=None, limit=10)
+    assert store.retention.prune_runs(["r-s1", "r-s2"], timedelta(0)) == 2
+    if key:  # Only a later session of the conversation is left.
+        assert store.retention.prune(RetentionKind.SESSIONS, timedelta(0), after=None, limit=1).count == 1
+    assert list_notes() == ["about s1", "about s2"]
+    store.erasures.delete_session("s3" if key else "s1")
+    assert list_notes() == ["", "about s2"]

@@ -19,12 +19,13 @@ _SQLITE_INDEXES = {
     "ix_dead_letters_session_id": "dead_letters (session_id) WHERE session_id IS NOT NULL",
     "ix_idempotency_keys_run_id": "idempotency_keys (run_id)",
     "ix_worker_commands_run_id": "worker_commands (run_id) WHERE run_id IS NOT NULL",
+    "ix_audit_conversation": "audit (conversation) WHERE conversation IS NOT NULL",
 }
 """PostgreSQL gets these indexes while OAH runs, so that building them blocks no writes."""
 
 
 def upgrade() -> None:
-    """Add three tables, a column and indexes, which an earlier release ignores."""
+    """Add three tables, two columns and indexes, which an earlier release ignores."""
     op.create_table(
         "upload_log",
         sa.Column("session_id", sa.Text, sa.ForeignKey("sessions.id", ondelete="CASCADE"), primary_key=True),
@@ -50,6 +51,7 @@ def upgrade() -> None:
     )
     op.create_index("ix_erased_sessions_session_id", "erased_sessions", ["session_id"])
     op.add_column("workspaces", sa.Column("idle_session_days", sa.Integer, nullable=True))
+    op.add_column("audit", sa.Column("conversation", sa.Text, nullable=True))
     if op.get_context().dialect.name == "sqlite":
         for name, definition in _SQLITE_INDEXES.items():
             op.execute(f"CREATE INDEX {name} ON {definition}")

@@ -1,0 +1,68 @@
+"""Search a deployment's database, Redis and files for a marker, also where it is encoded or compressed."""
+
+import base64
+import re
+import zlib
+from contextlib import suppress
+
+import oah.adapters.sql.store  # noqa: F401 - declares all tables
+from oah.adapters.homes.snapshots.store import zstd
+from oah.adapters.sql.schema.runs import metadata
+from tests.support.harnesses.store_driver import RawDatabase
+
+_COMPRESSED = re.compile(rb"\x28\xb5\x2f\xfd|\x78[\x01\x5e\x9c\xda]|\x1f\x8b\x08")
+"""The start of a zstd frame, of a zlib stream such as a git object, or of a gzip file."""
+_REDIS_READERS = {
+    "string": ["GET"],
+    "hash": ["HGETALL"],
+    "set": ["SMEMBERS"],
+    "stream": ["XRANGE", "-", "+"],
+    "list": ["LRANGE", 0, -1],
+    "zset": ["ZRANGE", 0, -1],
+    "none": ["TYPE"],
+}
+
+
+def read_tables(database_url):
+    def encode(value):
+        return bytes(value) if isinstance(value, bytes | memoryview) else str(value).encode()
+
+    with RawDatabase(database_url).connect() as query:
+        rows = {name: query(f"SELECT * FROM {name}") for name in metadata.tables}
+    return {name: b" ".join(encode(value) for row in rows[name] for value in row) for name in rows}
+
+
+def read_redis(call):
+    contents = {}
+    for key in call("KEYS", "*"):
+        kind = call("TYPE", key)
+        command, *arguments = _REDIS_READERS[kind.decode() if isinstance(kind, bytes) else kind]
+        contents[f"redis/{key!r}"] = repr((key, call(command, key, *arguments))).encode()
+    return contents
+
+
+def read_files(root):
+    """Return each path below a directory with its name and content. SQLite keeps deleted rows in its free pages."""
+    contents = {}
+    for path in root.rglob("*"):
+        with suppress(FileNotFoundError):
+            is_readable = path.is_file() and not path.name.startswith("oah.db")
+            contents[str(path.relative_to(root))] = bytes(path) + (path.read_bytes() if is_readable else b"")
+    return contents
+
+
+def find_marker(contents, marker):
+    """Return the names of the contents that have a marker."""
+    forms = (marker.encode(), base64.b64encode(marker.encode())[:12])
+    return sorted(name for name, data in contents.items() if _contains(data, forms, depth=2))
+
+
+def _contains(data, forms, *, depth):
+    if any(form in data for form in forms):
+        return True
+    for match in _COMPRESSED.finditer(data) if depth else ():
+        decompressor = zstd.ZstdDecompressor() if len(match[0]) == 4 else zlib.decompressobj(zlib.MAX_WBITS | 32)
+        with suppress(zlib.error, zstd.ZstdError):
+            if _contains(decompressor.decompress(data[match.start() :]), forms, depth=depth - 1):
+                return True
+    return False
