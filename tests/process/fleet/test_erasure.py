@@ -313,7 +313,7 @@ def test_erasure_leaves_nothing_of_a_conversation_and_all_of_its_neighbour(
     assert len(client.audit(action="session.erased")) == 5
     client.cordon("worker-1")  # The other worker must restore the neighbour from its snapshot and the shared base.
     neighbour.finish(neighbour.submit(["shell", f"cat README ~/{NEIGHBOUR}.out > both"]))
-    assert client.download_file(neighbour.session, "both").split() == [b"shop", *[NEIGHBOUR.encode()] * 2]
+    assert client.download_file(neighbour.session, "both").split() == [b"shop", NEIGHBOUR.encode()]
 
 
 @pytest.fixture

@@ -156,6 +156,8 @@ def test_new_session_starts_with_all_settings(stack, agent):
     client, template = stack.fleet.client, stack.new_session(agent)
     settings = {name: CASES[name].value(template) for name in SETTINGS} | {"env": template.env}
     del settings["allowed_hosts"]
+    if agent == "codex-acp":  # It cannot ignore the checkout.
+        del settings["project_config"]
     session = client.create_session(agent, **settings)
     client.update_session(session, withdraw_approvals=True)
     client.execute(word := unique(), session=session, timeout=SECONDS, check=True)

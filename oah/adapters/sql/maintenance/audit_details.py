@@ -24,13 +24,14 @@ def link_run_entries(connection: Connection, run_ids: Sequence[str]) -> None:
     """Link the entries of runs that are about to be deleted to their conversations."""
     audited = connection.scalars(select(audit.c.subject).where(audit.c.subject.in_(run_ids))).all()
     if audited:
-        owners = select(runs.c.id, *SESSION_NAMES).join_from(runs, sessions).where(runs.c.id.in_(audited))
-        _link(connection, ((row[0], _name_conversation(*row[1:])) for row in connection.execute(owners).all()))
+        owners = select(runs.c.id.label("run_id"), *SESSION_NAMES).join_from(runs, sessions)
+        rows = connection.execute(owners.where(runs.c.id.in_(audited))).all()
+        _link(connection, ((row.run_id, _name_conversation(row)) for row in rows))
 
 
 def link_session_entries(connection: Connection, deleted: Iterable[Row[Any]]) -> None:
     """Link the entries of deleted sessions to their keys. Each row has the columns in `SESSION_NAMES`."""
-    _link(connection, ((row.id, _name_conversation(*row)) for row in deleted if row.caller_key is not None))
+    _link(connection, ((row.id, _name_conversation(row)) for row in deleted if row.caller_key is not None))
 
 
 def clear_details(connection: Connection, subjects: Sequence[str]) -> None:
@@ -41,11 +42,13 @@ def clear_details(connection: Connection, subjects: Sequence[str]) -> None:
 def clear_linked_details(connection: Connection, session_id: str) -> None:
     """Do the same for the runs and the earlier sessions of a session's conversation that retention has deleted."""
     session = connection.execute(select(*SESSION_NAMES).where(sessions.c.id == session_id)).one()
-    _clear(connection, audit.c.conversation == _name_conversation(*session))
+    _clear(connection, audit.c.conversation == _name_conversation(session))
 
 
-def _name_conversation(session_id: str, workspace_id: str, key: str | None) -> str:
-    return session_id if key is None else hashlib.sha256(f"{workspace_id}/{key}".encode()).hexdigest()
+def _name_conversation(session: Any) -> str:
+    if session.caller_key is None:
+        return str(session.id)
+    return hashlib.sha256(f"{session.workspace_id}/{session.caller_key}".encode()).hexdigest()
 
 
 def _link(connection: Connection, pairs: Iterable[tuple[str, str]]) -> None:
