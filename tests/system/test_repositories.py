@@ -11,8 +11,11 @@ from oah.bus import Caller
 from oah.cli.supervisor.stack import free_port
 from tests.support import eventually
 from tests.support.harnesses.bus import open_engine, send
+from tests.support.harnesses.file_exchange import Side
 from tests.support.harnesses.privileges import AGENT_USER, CHART, starter
 from tests.support.harnesses.separate_disks import fleet_with_separate_disks
+from tests.support.samples.git_repos import git
+from tests.support.samples.repository_shapes import SHAPES
 from tests.support.servers.gitea import generate_key, gitea_server
 
 pytestmark = pytest.mark.timeout(600)
@@ -406,6 +409,20 @@ def test_submodules_and_lfs_files_arrive_and_lfs_changes_are_pushed(fleet, gitea
     repo.push_as_person(f"oah/{session}", "c.csv", "person\n")
     assert (repo.clone / "b.csv").read_text() == "data\nlibrary\n"
     turn(fleet, session, "grep person c.csv && date > lib/lib.txt", "publish_incomplete", publish={})
+
+
+def test_lfs_files_of_the_sessions_diff_are_those_of_the_pushed_commit(fleet, repo):
+    shape = SHAPES["lfs"]
+    Side(repo.clone.parent, "person", repo.clone).shell(f"{shape.committed}; git add -A; git commit -qm data")
+    repo.git("push", "-q", "origin", "main")
+    session = open_session(fleet, repo)
+    turn(fleet, session, f"{shape.agent}; echo new > o.csv")
+    git(repo.clone, "apply", stdin=fleet.client.session_diff(session))
+    repo.git("add", "-A")
+    reviewed = repo.git("write-tree")
+    turn(fleet, session, "true", publish={})
+    repo.git("fetch", "-q")
+    assert repo.git("rev-parse", f"origin/oah/{session}^{{tree}}") == reviewed
 
 
 def test_lfs_files_use_the_allowed_server_that_lfsconfig_names(fleet, gitea, repo):

@@ -30,13 +30,17 @@ INDEX_CHANGES = {
     "own-ignore-rules": "echo notes > ~/rules; git config --global core.excludesFile ~/rules; echo > notes",
     "own-line-endings": r"git config --global core.autocrlf input; printf 'x\r\n' > dos",
 }
-# OAH clones a repository itself, so only the agent can make it shallow or partial. Gitea's tests have the other three.
-OTHER_SHAPES = ("lfs", "submodule", "sha256")
+# OAH clones a repository itself, so only the agent can make it shallow or partial. LFS needs a server, so
+# tests/system/test_repositories.py has that shape. Encrypted files have their own tests below.
 SHAPE_EDITS = {
     f"shape-{name}": (shape.committed, f"{shape.local}; {shape.agent}")
     for name, shape in SHAPES.items()
-    if not name.startswith(OTHER_SHAPES) and "crypt" not in name
+    if name not in ("lfs", "encrypting-filter")
 }
+# The worker would refuse the shape's local URL.
+SUBMODULE = r"""printf '[submodule "sub"]\npath = sub\nurl = ../sub\nupdate = none\n' > .gitmodules; mkdir sub"""
+MOVE = "git update-index --add --cacheinfo 160000,{},sub"
+SHAPE_EDITS["shape-submodule"] = (f"{SUBMODULE}; {MOVE.format('1' * 40)}", MOVE.format("2" * 40))
 CASES = {**{name: (":", edit) for name, edit in INDEX_CHANGES.items()}, **SHAPE_EDITS}
 
 
@@ -61,6 +65,8 @@ def apply_to_main(site, *patches):
 )
 def test_sessions_diff_equals_the_pushed_commit(site, case):
     committed, edit = CASES[case]
+    if case == "shape-sha256":
+        site.server.recreate(SHAPES["sha256"].init)
     site.server.on("main", f"rm app; {FILES}; echo .env > .gitignore; {committed}")
     site.open_session(repository=site.repository())
     site.agent.will(f"{AGENT}; {edit}", ":")

@@ -1,6 +1,7 @@
 """A git server with pull requests, which needs no socket."""
 
 import os
+import shutil
 import subprocess
 from dataclasses import asdict
 from types import SimpleNamespace
@@ -26,6 +27,16 @@ class Server:
 
     def git(self, *arguments):
         return git(self.clone, *arguments).strip()
+
+    def recreate(self, option):
+        """Start again with an option of `git init`, and with one commit of the person's files."""
+        shutil.rmtree(self.path)
+        shutil.rmtree(self.clone / ".git")
+        self.git("init", "-q", "-b", "main", option)
+        self.git("add", "-A")
+        self.git("commit", "-qm", "First")
+        self.git("clone", "-q", "--bare", ".", str(self.path))
+        self.git("remote", "add", "origin", str(self.path))
 
     def head(self, branch=BRANCH):
         return git(self.path, "for-each-ref", "--format=%(objectname)", f"refs/heads/{branch}").strip() or None
