@@ -44,6 +44,8 @@ BENCHMARKS = {
     "turn-costs": turn_costs.measure,
     "turns": turns.measure,
 }
+UNPUBLISHED = ("checkpoints", "snapshots", "turns")
+"""The benchmarks whose table is only printed."""
 
 
 @click.command()
@@ -53,7 +55,7 @@ def main(name: str, *, quick: bool) -> None:
     """Run a benchmark and write its section of docs/reference/performance.md."""
     report = BENCHMARKS[name](quick=quick)
     click.echo(f"{report.text}\n\n{report.comparison}".strip())
-    if report.text and not quick:
+    if report.text and not quick and name not in UNPUBLISHED:
         publish(name, report)
 
 

@@ -1,4 +1,9 @@
-"""Measure what checkpoints cost a long turn, how soon a lost turn continues, and what sleeping runs hold."""
+"""Measure what checkpoints cost a long turn, how soon a lost turn continues, and what sleeping runs hold.
+
+Claude Code makes 30 calls in a repository with 300 MB of npm packages. The turns with and without checkpoints run at
+the same time, each on one core. A later turn loses its worker and its disk. Its restore lasts from the start of the new
+attempt until the agent's process exists.
+"""
 
 from __future__ import annotations
 

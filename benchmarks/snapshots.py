@@ -1,4 +1,7 @@
-"""Compare session snapshots with restic, on a clone of this repository with npm packages. Needs restic and npm."""
+"""Compare session snapshots with restic, on a clone of this repository with npm packages. Needs restic and npm.
+
+Restic also encrypts, flushes to disk and starts a process each time, while OAH's code runs inside the worker.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Compare a turn through OAH with the agent program on its own, against a model that answers at once."""
+"""Compare a turn through OAH with the agent program on its own, against a model that answers at once.
+
+The real programs work in a small repository. OAH has one worker and SQLite. Times are medians of seven alternating
+pairs. The bare client starts the same adapter in a new home.
+"""
 
 from __future__ import annotations
 
