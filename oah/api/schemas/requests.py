@@ -8,7 +8,6 @@ from typing import Annotated, Any, Self
 
 from fastapi import Path, Query
 from pydantic import AfterValidator, AwareDatetime, Field, ValidationError, model_validator
-from pydantic_core import PydanticCustomError
 
 from oah.core.model.access.workspace import Scope
 from oah.core.model.fields import SESSION_FIELDS, Update
@@ -163,9 +162,9 @@ class SessionChanges(Body):
     @classmethod
     def _reject_fixed_fields(cls, data: object) -> object:
         if names := [name for name in _FIXED_SESSION_FIELDS if isinstance(data, dict) and name in data]:
-            fault = PydanticCustomError("fixed", "cannot change in an existing session; create a new session")
+            fault = {"error": ValueError("cannot change in an existing session; create a new session")}
             raise ValidationError.from_exception_data(
-                cls.__name__, [{"type": fault, "loc": (name,), "input": None} for name in names]
+                cls.__name__, [{"type": "value_error", "ctx": fault, "loc": (name,), "input": None} for name in names]
             )
         return data
 
