@@ -56,7 +56,7 @@ def test_worker_without_the_blob_store_returns_a_run_that_it_cannot_restore(site
     site.agent.will("grep -q kept file")
     run = site.submit()
     eventually(lambda: (found := site.store.runs.get_run(run, None)).attempt == 1 and found.status == "queued")
-    assert cut_off.process.failed_checks()
+    assert cut_off.process.dispatch.failed_checks()
     site.start_worker()
     result = site.result(run)
     assert (result["status"], result["file_warnings"]) == ("completed", [])
