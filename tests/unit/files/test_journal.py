@@ -182,7 +182,7 @@ def test_undo_changes_nothing_if_a_file_has_a_newer_edit(place):
     (place.top / "file/deep").write_text("newer")
     assert place.undo()[2] == ["file/deep"]
     assert place.read() == (NEW | {"file/deep": (0o644, "newer")}, True)
-    assert place.undo("another") == ("", [], [])
+    assert place.undo("another") == ("", {}, [])
 
 
 @pytest.mark.parametrize("name", ["private", "folder/unknown"])
