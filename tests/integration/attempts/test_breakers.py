@@ -216,7 +216,7 @@ def test_refused_clones_wait_for_a_successful_trial(site, message, kind, backlog
     start_trial(site)
     assert site.result(held[-2])["status"] == "completed"
     advance(site)
-    assert site.result(held[-1])["status"] == "completed"
+    assert {site.result(run)["status"] for run in runs[3:]} == {"completed"}
 
 
 @pytest.mark.parametrize(
