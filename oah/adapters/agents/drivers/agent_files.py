@@ -84,15 +84,25 @@ def _update_variables(target: ConfinedFile, file: StartFile, spec: AgentSpec) ->
             stored = existing.read(_MAX_COPY_BYTES)
     except OSError:
         return  # A link leads to the user's own configuration.
-    content = stored
-    for paragraph in file.text.split("\n\n"):
-        fixed_parts = _PLACEHOLDER.sub("\0", paragraph).encode().split(b"\0")
-        if found := re.search(b".*".join(map(re.escape, fixed_parts)), content):
-            content = content[: found.start()] + _expand(paragraph, file, spec) + content[found.end() :]
+    lines = stored.split(b"\n")
+    for paragraph in (each.strip("\n") for each in file.text.split("\n\n")):
+        templates = [each.split(b"\0") for each in _PLACEHOLDER.sub("\0", paragraph).encode().split(b"\n")]
+        for start in range(len(lines) - len(templates) + 1):
+            if all(_fits(lines[start + offset], parts) for offset, parts in enumerate(templates)):
+                lines[start : start + len(templates)] = _expand(paragraph, file, spec).split(b"\n")
+                break
+    content = b"\n".join(lines)
     if content != stored and len(stored) < _MAX_COPY_BYTES:
         draft = target.directory.file(f"{target.name}.new")
         draft.replace(content)
         draft.move_to(target.name)
+
+
+def _fits(line: bytes, fixed_parts: Sequence[bytes]) -> bool:
+    """Return whether a line can result from a template. A pattern could backtrack on a line that the agent wrote."""
+    if len(fixed_parts) == 1:
+        return line == fixed_parts[0]
+    return line.startswith(fixed_parts[0]) and line.endswith(fixed_parts[-1])
 
 
 def _expand(text: str, file: StartFile, spec: AgentSpec) -> bytes:
