@@ -261,7 +261,8 @@ def list_responses(api, run):
     with api.http() as http:
         for route, methods in http.get("/openapi.json").json()["paths"].items():
             names = re.findall(r"{(\w+)}", route)
-            if "get" not in methods or re.search("events|stream|screen|diff|files", route) or names[1:]:
+            # A pool's metric has only numbers, and is unavailable for a moment after the queues were built.
+            if "get" not in methods or re.search("events|stream|screen|diff|files|/metric$", route) or names[1:]:
                 continue
             values = api.sql.execute(f"SELECT {sources.get(names[0], 'NULL') if names else 'NULL'}").fetchall()
             for (value,) in values:
