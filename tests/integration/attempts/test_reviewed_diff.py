@@ -79,16 +79,35 @@ def test_sessions_diff_equals_the_pushed_commit(site, case):
     assert apply_to_main(site, site.client.session_diff(site.session)) == expected
 
 
-def test_publication_names_a_file_that_was_uploaded_after_the_last_diff(site):
-    def publish():
-        return site.client.result(site.client.wait(site.client.publish(site.session, title="Mine")))["warnings"]
+def publish(site):
+    return site.client.result(site.client.wait(site.client.publish(site.session, title="Mine")))["warnings"]
 
+
+def test_publication_names_a_file_that_was_uploaded_after_the_last_diff(site):
     site.open_session(repository=site.repository())
     site.agent.will("echo >> app")
     site.run()
     site.client.upload_file(site.session, "customers.csv", "Ann")
-    assert publish() == ["the publication has changes that the session's diff did not show yet: `customers.csv`"]
-    assert (publish(), site.server.changes()) == ([], {"app", "customers.csv"})
+    assert publish(site) == ["the publication has changes that the session's diff did not show yet: `customers.csv`"]
+    assert (publish(site), site.server.changes()) == ([], {"app", "customers.csv"})
+
+
+def test_publication_of_a_session_without_a_diff_names_every_file(site):
+    site.open_session(repository=site.repository())
+    site.client.upload_file(site.session, "customers.csv", "Ann")
+    site.start_worker()
+    assert publish(site) == ["the publication has changes that the session's diff did not show yet: `customers.csv`"]
+
+
+def test_publication_warns_if_the_last_diff_is_lost(site):
+    site.open_session(repository=site.repository())
+    site.agent.will("echo >> app")
+    site.run()
+    for patch in list(site.root.rglob("*.patch")):
+        patch.unlink()
+    site.client.upload_file(site.session, "customers.csv", "Ann")
+    [warning] = publish(site)
+    assert "could not be compared" in warning
 
 
 @pytest.fixture

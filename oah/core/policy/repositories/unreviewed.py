@@ -6,12 +6,15 @@ from oah.core.parsing.patch import FilePatch, split_patch
 from oah.core.policy.repositories.publishing import name_files
 
 
-def describe_unreviewed(reviewed: bytes, published: bytes) -> str | None:
+def describe_unreviewed(reviewed: bytes | None, published: bytes | None) -> str | None:
     """Return a warning about the files whose change differs between two of a session's diffs, if any.
 
     An upload, an edit in a terminal, the check or a person's commit can change files after the last run. Only the
-    changed lines are compared, because a newer base gives the same change another context.
+    changed lines are compared, because a newer base gives the same change another context. None stands for a
+    diff that could not be captured or read.
     """
+    if reviewed is None or published is None:
+        return "the publication could not be compared with the session's previous diff, and may have further changes"
     known = {each.path: _describe_edit(each) for each in split_patch(reviewed)}
     paths = [each.path for each in split_patch(published) if known.get(each.path) != _describe_edit(each)]
     return (

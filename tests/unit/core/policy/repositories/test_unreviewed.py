@@ -30,3 +30,8 @@ def binary(ids):
 def test_files_with_other_changed_lines_are_named(reviewed, published, named):
     warning = describe_unreviewed(reviewed, published)
     assert (warning and warning.partition(": ")[2]) == named
+
+
+@pytest.mark.parametrize(("reviewed", "published"), [(None, edit("a")), (edit("a"), None)])
+def test_diff_that_cannot_be_read_gives_a_warning(reviewed, published):
+    assert "could not be compared" in describe_unreviewed(reviewed, published)
