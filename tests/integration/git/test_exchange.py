@@ -287,6 +287,7 @@ def test_whole_change_has_the_childs_version_of_the_leads_work_and_names_what_it
     assert (pair.whole.warning.rpartition(": ")[2], pair.change.warning) == ("a", None)
 
 
+@pytest.mark.system
 def test_whole_change_keeps_the_content_of_lfs_files(pair):
     pair.lead.shell("git lfs install >/dev/null; git lfs track '*.big' >/dev/null; git add -A; git commit -qm lfs")
     pair.task("git lfs install --local >/dev/null; echo 1 | tee one.big > two.big")
@@ -309,6 +310,7 @@ def test_change_and_record_of_release_0_8_0_are_understood(pair):
     assert (pair.apply()["merged"], pair.lead.read("ptr")) == (["ptr"], "better\nfix\n")
 
 
+@pytest.mark.system
 def test_child_gets_submodules_and_lfs_files_and_the_rest_is_named(pair, tmp_path):
     library = create_repository(tmp_path / "library", {"code": b"shared\n"})
     git(pair.lead.cwd, "-c", "protocol.file.allow=always", "submodule", "-q", "add", str(library), "lib")

@@ -21,6 +21,11 @@ pytestmark = pytest.mark.expensive
 GIT_STATE = "git for-each-ref; git ls-files -sv | od -c"
 
 
+def mark_shapes(*names):
+    """Return the shapes as parameters. Only the system suite installs git-lfs."""
+    return [pytest.param(name, marks=[pytest.mark.system] if name == "lfs" else []) for name in names]
+
+
 def check_refusal(shape, user, apply):
     before = read_files(user.cwd)
     with pytest.raises(Conflict, match=f"(?s)no file was changed.*{shape.refusal}"):
@@ -34,7 +39,7 @@ def check_files(shape, user, before):
     assert read_files(user.cwd)["app/a"][0] == before["app/a"][0]
 
 
-@pytest.mark.parametrize("name", SHAPES)
+@pytest.mark.parametrize("name", mark_shapes(*SHAPES))
 def test_user_applies_a_worktree(tmp_path, name):
     shape = SHAPES[name]
     session = WorktreeSession(tmp_path, shape.create(tmp_path))
@@ -62,7 +67,7 @@ def test_user_applies_a_worktree(tmp_path, name):
     assert read_files(user.cwd) == before
 
 
-@pytest.mark.parametrize("name", ["plain", "lfs", "crlf", "encrypting-filter", "folder-to-link", "sha256"])
+@pytest.mark.parametrize("name", mark_shapes("plain", "lfs", "crlf", "encrypting-filter", "folder-to-link", "sha256"))
 def test_run_in_the_users_own_directory_is_undone(tmp_path, name):
     shape = SHAPES[name]
     user = Side(tmp_path, "user", shape.create(tmp_path))
@@ -78,7 +83,7 @@ def test_run_in_the_users_own_directory_is_undone(tmp_path, name):
     assert {path: after[path][1] for path in after} == {path: before[path][1] for path in before}
 
 
-@pytest.mark.parametrize("name", SHAPES)
+@pytest.mark.parametrize("name", mark_shapes(*SHAPES))
 def test_child_edits_is_applied_and_takes_a_second_task(tmp_path, name):
     shape = replace(SHAPES[name], **SHAPES[name].for_child)
     pair = Pair(tmp_path, shape.create(tmp_path))
