@@ -39,6 +39,7 @@ BINARY = split_patch(b"diff --git a/a b/a\nindex 1..2 100644\nGIT binary patch\n
         (edit("-x"), [], edit("+x"), True),
         (edit("+x,+y"), [], edit(" same,-y"), True),
         (edit("+x,+x"), [], edit("-x,-x"), True),
+        pytest.param(edit("+x,@@ -9 +9 @@,+y"), [], edit("-x"), True, id="first-hunk"),
         (edit("+x"), [], edit("-x", "b"), False),
         (edit("+x"), [], edit("-y,+z"), False),
         (edit("+x"), [], edit("+x"), False),

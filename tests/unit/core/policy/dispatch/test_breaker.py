@@ -19,6 +19,7 @@ from oah.core.policy.dispatch.circuits import (
     describe_fault,
     find_provider_circuit,
     find_repository_circuit,
+    find_sole_session,
 )
 from tests.support.samples.breakers import DELAY, LANE, RULES, failure_of, session_value, worker_value
 from tests.support.samples.run_values import at, run_value
@@ -245,6 +246,27 @@ def test_failure_of_another_run_leaves_the_trial_alone():
     assert fail("late", breaker=TRYING, second=31).plan == TRYING.plan
 
 
+def test_run_that_starts_when_a_trial_is_due_counts_as_one():
+    assert fail("late", breaker=TRYING, second=32).plan == TrialPlan(at(36), timedelta(seconds=4), ("trial",))
+
+
+@pytest.mark.parametrize("is_repeatable", [True, False])
+def test_failed_trial_leaves_the_other_trials_running(is_repeatable):
+    both = policy.begin_trial(TRYING, "second", at(32))
+    assert fail("trial", breaker=both, second=33, is_repeatable=is_repeatable).trials == ("second",)
+
+
+def test_closed_breaker_keeps_only_the_runs_that_it_excuses():
+    closed = replace(OPEN, plan=None, failures=0, failed_at=at(9), failed_runs=(), excused_runs=OPEN.failed_runs)
+    assert advance(replace(TRYING, outdone_at=at(1)), 9, is_working=True) == closed
+
+
+def test_repository_circuit_has_the_id_that_earlier_releases_stored():
+    session = session_value(options={"repository": {"url": "https://git.example/a", "secret": "git"}})
+    circuit = find_repository_circuit(session)
+    assert (circuit.id, find_sole_session(replace(OPEN, circuit=circuit))) == ("brk_2df6ef607e7dff9d3425", "s")
+
+
 @pytest.mark.parametrize(
     ("is_repeatable", "starts"), [(False, [0, 120, 600]), (True, [0, 4, 12, 28, *range(60, 1800, 60)])]
 )
@@ -381,6 +403,8 @@ def test_repository_breaker_covers_only_its_repository():
         ({"code": ProviderError.QUOTA}, "has no quota left for the secret model-key"),
         ({"code": ProviderError.RATE_LIMIT}, "limits the rate of the secret model-key"),
         ({"code": ProviderError.UNAVAILABLE}, "is unavailable"),
+        ({"code": "provider_error"}, "fails the requests with provider_error"),
+        ({"session": {"env": {"B": "1", "A": "1"}}}, "rejects the sessions' credential (all failed sessions set A, B)"),
     ],
 )
 def test_fault_names_its_cause(fields, fault):

@@ -19,6 +19,7 @@ from tests.support.samples.run_values import at
 
 OPEN = policy.begin_trial(open_worker_breaker(), "trial", at(0))
 OUTDONE = replace(OPEN, outdone_at=at(1))
+COUNTING = policy.add_failure(None, worker_failure("a", at(0)), at(0))
 FULL = {"busy": 4}
 TRYING = {"trying": {"peer.1"}}
 IDLE = {"has_waiting_run": False}
@@ -30,6 +31,9 @@ FREE = "not held back"
     [
         (OPEN, {}, {}, False, None),
         (OPEN, {}, {}, True, None),
+        (OPEN, {"busy": 3}, {}, False, None),
+        (OPEN, {"busy": 3, "reserved": 1}, {}, False, FREE),
+        (OPEN, {"busy": 3, "weights": {"coder": 2}}, {}, False, FREE),
         (OPEN, FULL, {}, False, FREE),
         (OPEN, FULL, TRYING, False, "trial"),
         (OPEN, FULL, TRYING, True, FREE),
@@ -49,6 +53,7 @@ def test_worker_is_held_back_for_a_peer_that_has_room_or_has_done_better(breaker
     comparison = Comparison(**{"now": at(2), "failing": {"w.1"}, "has_waiting_run": True} | seen)
     restraint = choose_restraint(breaker, comparison, [worker_value("w"), worker_value(**peer)], is_urgent=is_urgent)
     assert (restraint.trial if restraint else FREE) == trial
+    assert restraint is None or (restraint.peers, restraint.has_room) == ([worker_value(**peer)], peer != FULL)
 
 
 @pytest.mark.parametrize(
@@ -77,6 +82,21 @@ def test_worker_is_blamed_only_if_it_fails_after_a_success_elsewhere(breaker, st
 @pytest.mark.parametrize(("code", "start"), [("agent_not_ready", -60), ("provider_unavailable", 0)])
 def test_peers_earlier_run_says_nothing_about_a_dependency(code, start):
     assert find_comparable_start(replace(OPEN, code=code)) == at(start)
+
+
+def test_peers_success_changes_only_an_open_breaker_and_only_once():
+    peer = [find_worker_circuit(session_value(), "peer.1")]
+    assert [policy.add_success(each, peer, at(5), at(6)) for each in (COUNTING, OUTDONE)] == [COUNTING, OUTDONE]
+
+
+@pytest.mark.parametrize(("second", "is_kept"), [(899, True), (900, False)])
+def test_backlog_does_not_keep_a_workers_failure(second, is_kept):
+    assert bool(policy.advance(COUNTING, policy.Observation(held_runs=9), at(second), lambda: None)) is is_kept
+
+
+def test_workers_circuit_belongs_to_one_workspace_and_profile():
+    circuit = find_worker_circuit(session_value(workspace_id="shop"), "w.1")
+    assert (circuit.kind, circuit.workspace_id, circuit.subject) == ("worker", "shop", "coder")
 
 
 def test_workers_breaker_holds_no_session():

@@ -4,6 +4,8 @@ import pytest
 
 from oah.core.policy.repositories.unreviewed import describe_unreviewed
 
+SECOND_HUNK = b"@@ -9 +9 @@\n-x\n+y\n"
+
 
 def edit(path, line="new", *, context="same", ids="1..2", mode="100644"):
     header = f"diff --git a/{path} b/{path}\nindex {ids} {mode}\n--- a/{path}\n+++ b/{path}\n"
@@ -23,6 +25,9 @@ def binary(ids):
         (binary("1..2"), binary("1..2"), None),
         (edit("a"), edit("a") + edit("b"), "`b`"),
         (edit("a"), edit("a", "formatted"), "`a`"),
+        (edit("a", "two words"), edit("a", "two others"), "`a`"),
+        (edit("a"), edit("a") + b"-removed\n", "`a`"),
+        (edit("a") + SECOND_HUNK, edit("a", "formatted") + SECOND_HUNK, "`a`"),
         (edit("a"), edit("a", mode="100755"), "`a`"),
         (binary("1..2"), binary("1..3"), "`p`"),
     ],
@@ -34,4 +39,4 @@ def test_files_with_other_changed_lines_are_named(reviewed, published, named):
 
 @pytest.mark.parametrize(("reviewed", "published"), [(None, edit("a")), (edit("a"), None)])
 def test_diff_that_cannot_be_read_gives_a_warning(reviewed, published):
-    assert "could not be compared" in describe_unreviewed(reviewed, published)
+    assert describe_unreviewed(reviewed, published).startswith("the publication could not be compared")
