@@ -135,6 +135,8 @@ class StartedRun:
 
     It is read with the start, so that a run in a workspace without a list needs no further query.
     """
+    may_have_open_breaker: bool = True
+    """False if the workspace had no open circuit breaker at the start."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -112,14 +112,21 @@ class Breakers:
         is_completed = outcome.status is RunStatus.COMPLETED
         is_tasks_failure = outcome.status is RunStatus.FAILED and fault and fault.owner is Owner.TASK
         circuits: list[Circuit | None] = []
-        if reach is Reach.MODEL or is_completed or is_tasks_failure:
+        if reach is Reach.MODEL or ((is_completed or is_tasks_failure) and self._concerns_a_worker(started)):
             circuits.append(find_worker_circuit(started.session, self.worker_id))
         if reach is Reach.MODEL and not (fault and fault.circuit is CircuitKind.PROVIDER):
             circuits.append(self._find_circuit(started.session, CircuitKind.PROVIDER))
         if is_completed:
             circuits.append(self._find_circuit(started.session, CircuitKind.REPOSITORY))
-        if circuits and started.run.started_at is not None:
+        if any(circuits) and started.run.started_at is not None:
             self.store.breakers.record_success(list(filter(None, circuits)), started.run.started_at)
+
+    def _concerns_a_worker(self, started: StartedRun) -> bool:
+        """Return whether a success may close this worker's breaker or outdo a peer's.
+
+        A query after every short run would double the worker's CPU time for such runs.
+        """
+        return started.may_have_open_breaker or self.own.has_failed_in(started.session.workspace_id)
 
     def _record_failure(self, started: StartedRun, error: RunError, reach: Reach) -> bool:
         """Count a failure against this worker if a broken host would explain it, and against the system that it names.

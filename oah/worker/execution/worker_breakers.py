@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from oah.core.model.dispatch.breaker import AvoidedRuns, Breaker, Failure
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.ids import WorkerId
+from oah.core.model.ids import WorkerId, WorkspaceId
 from oah.core.policy.dispatch.breaker import Withdrawal, choose_withdrawal
 from oah.core.policy.dispatch.worker_breaker import Comparison, Restraint, choose_restraint
 from oah.errors import NotFound
@@ -44,12 +44,18 @@ class WorkerBreakers:
         self._on_change = on_change
         self._lock = threading.Lock()
         self._has_open_breaker = False
+        self._failed_workspaces: set[WorkspaceId] = set()
+
+    def has_failed_in(self, workspace_id: WorkspaceId) -> bool:
+        """Return whether this worker has ever counted a failure against itself in a workspace."""
+        return workspace_id in self._failed_workspaces
 
     def add_failure(self, failure: Failure, *, has_limit: bool) -> tuple[Withdrawal, bool]:
         """Count a failure against this worker. `has_limit` means that the run has a deadline or a parent.
 
         Returns the sessions that its peers take over, and whether one of those peers has already done better.
         """
+        self._failed_workspaces.add(failure.circuit.workspace_id)
         self._store.record_failure(failure)
         for breaker, seen in self._review():
             if breaker.circuit.id == failure.circuit.id:

@@ -338,6 +338,17 @@ def test_worker_that_alone_fails_a_workspace_leaves_it_to_a_peer_and_is_named(si
     assert find_problems(site.client) == []
 
 
+def test_run_without_a_model_reports_its_success_only_after_a_failure(site, caplog):
+    site.open_session("shell")
+    worker = site.start_worker()
+    worker.store.broken.add("record_success")
+    assert (site.run()["status"], "cannot update the circuit breakers" in caplog.text) == ("completed", False)
+    worker.store.broken.clear()
+    site.agent.will(*[failure("agent_not_ready")] * 2)
+    assert [site.run()["code"] for _ in range(3)] == ["agent_not_ready", "agent_not_ready", None]
+    assert RawDatabase(site.database_url).query("SELECT id FROM breakers") == []
+
+
 def test_broken_single_use_worker_is_spent_and_its_run_moves(site):
     peer, worker, _ = start_pair(site, settings={"worker": {"single_use": True}})
     [run] = queue(site, 1)

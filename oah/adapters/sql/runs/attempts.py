@@ -109,6 +109,8 @@ class AttemptRepository(Repository):
                 held = apply_breakers(transaction)
                 locked = {**transaction.sessions, **transaction.hot.lock(held)}
                 replies = _check_and_start(transaction.hot, worker_id, epoch, locked, claims_by_session)
+            runs_started = {name: each for name, each in replies.items() if isinstance(each, StartedRun)}
+            replies |= {name: replace(each, may_have_open_breaker=True) for name, each in runs_started.items()}
         return [replies.get(claim.session_id, NothingEligible(claim.session_id)) for claim in claims]
 
     def resolve_in_doubt_start(self, worker_id: WorkerId, claims: Sequence[StartClaim]) -> list[StartReply]:
@@ -266,7 +268,9 @@ def _build_started_run(session: Sequence[Any], row: StartRow) -> StartedRun:
     updated[EVENT_SEQ_INDEX] = row.number
     updated[QUEUED_COUNT_INDEX] -= 1
     run, reason = run_from_row(row.run), StartReason(row.reason)
-    return StartedRun(session_from_row(updated), run, reason, row.number, row.has_host_list)
+    return StartedRun(
+        session_from_row(updated), run, reason, row.number, row.has_host_list, may_have_open_breaker=False
+    )
 
 
 @row_decoder

@@ -81,6 +81,14 @@ def test_trial_is_the_newest_run_that_has_not_failed_and_no_session_is_held(work
     assert isinstance(store_driver.start("old", worker="peer.1"), StartedRun)
 
 
+def test_start_says_whether_the_workspace_has_an_open_breaker(worker, store_driver):
+    worker.queue("x")
+    assert store_driver.start("x", worker="peer.1").may_have_open_breaker
+    worker.breakers.close_breaker(worker.read()[0].circuit.id, None, by="test")
+    worker.queue("y")
+    assert not store_driver.start("y", worker="peer.1").may_have_open_breaker
+
+
 @pytest.mark.parametrize("evidence", ["tool call", "success"])
 @pytest.mark.parametrize("name", ["w.1", "peer.1"])
 def test_working_agent_closes_its_workers_breaker_and_outdoes_a_peers(worker, store_driver, name, evidence):
