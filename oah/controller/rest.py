@@ -25,7 +25,6 @@ RESTING_DUTIES = frozenset(
         "enqueue_missed_runs",
         "expire_mail",
         "fire_schedules",
-        "promote_due_runs",
         "reenqueue_jobs",
         "repair_agent_messages",
         "time_out_runs",
@@ -40,7 +39,10 @@ RESTING_DUTIES = frozenset(
         "sync_limits",
     }
 )
-"""The duties that run less often while there is no work."""
+"""The duties that run less often while there is no work.
+
+Promotion never rests, because every worker would take it over after two seconds.
+"""
 MEASURING_DUTIES = frozenset(
     {
         "export_totals",

@@ -40,6 +40,12 @@ def test_duties_rest_after_ten_seconds_without_work_and_wake_once():
     assert (deployment.after(1), deployment.after(60), deployment.wakes) == ([], [], [1])
 
 
+def test_promotion_never_rests_because_every_worker_would_take_it_over():
+    deployment = Deployment()
+    assert deployment.after(3600)
+    assert not deployment.rest.includes("promote_due_runs")
+
+
 def test_a_scrape_keeps_only_the_measuring_duties_awake_for_five_minutes():
     deployment = Deployment()
     deployment.after(10)
