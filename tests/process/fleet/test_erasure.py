@@ -185,7 +185,8 @@ class Conversation:
     def interact(self):
         """Answer a question, and report on the run while it waits for steering."""
         marker = self.marker
-        run = self.submit(["ask", f"echo {marker}"], ["wait"])
+        # Each of the two messages can end one wait, so the last wait lasts until the cancel.
+        run = self.submit(["ask", f"echo {marker}"], *[["wait"]] * 3)
         path = f"/v1/runs/{run}"
         self.await_status(run, "waiting_tool")
         self.call("POST", f"{path}/input", {"input": "no", "reason": marker})
