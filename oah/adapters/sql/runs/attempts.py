@@ -145,7 +145,8 @@ class AttemptRepository(Repository):
         hosts = transaction.connection.scalar(
             select(workspaces.c.allowed_hosts).where(workspaces.c.id == session.workspace_id)
         )
-        return StartedRun(session, run, StartReason(reason), number, hosts is not None)
+        has_open_breaker = session.workspace_id in transaction.hot.read_open_breakers()
+        return StartedRun(session, run, StartReason(reason), number, hosts is not None, has_open_breaker)
 
     def settle(self, settlements: Sequence[Settlement]) -> list[RunTransitionResult]:
         """Record outcomes under the fence and return each session's resulting state.
