@@ -55,6 +55,7 @@ def test_broken_worker(start_drill):
     drill.expect_recovery(runs)
 
 
+@pytest.mark.release
 def test_rejected_key(start_drill):
     drill = start_drill()
     healthy_secrets = drill.client.secrets(workspace="default")

@@ -39,6 +39,9 @@ MOVED = (
     "system/agents/test_quick_start.py::test_one_command_*[codex*",
     "system/agents/test_session_directories.py::*[claude-code-direct]",
     "system/agents/test_same_as_alone.py::*[codex-direct*",
+    "system/agents/test_rewinds.py::*[codex-direct]",
+    # Another test of the same file compares the user's rules with the program alone.
+    "system/agents/test_same_as_alone.py::test_own_rules_and_hooks_*",
     # Delegation keeps one command with a Claude Code lead and Codex children.
     "system/agents/test_delegation.py::*[codex-direct-*",
     "system/agents/test_delegation.py::test_variant_*",
@@ -86,6 +89,7 @@ MOVED = (
     "system/test_console.py::test_adding_a_used_name_*",
     # Another case of the same test stays.
     "system/test_isolation.py::*[root*",
+    "system/test_neighbours.py::test_steady_workspace_*[streams]",
     "system/test_session_places.py::*[*namespaces-None-*",
     "system/test_session_places.py::*[Landlock-10002-*",
     "system/test_isolation.py::*[ordinary-user]",
@@ -130,6 +134,8 @@ MOVED = (
     "system/agents/test_quick_start.py::test_codex_home_*",
     "system/agents/test_quick_start.py::test_codex_rules_*",
     "system/agents/test_quick_start.py::test_own_configuration_*",
+    "system/agents/test_quick_start.py::test_terminal_shows_a_plan_*",
+    "system/test_private_server.py::test_down_stops_*",
     "system/test_private_server.py::test_commands_run_side_*",
     "system/test_private_server.py::test_killed_command_*",
     "system/test_private_server.py::test_later_commands_*",
@@ -184,6 +190,10 @@ MOVED = (
     # Redis and PostgreSQL keep their failovers. tests/integration refuses a second deployment on the same prefix.
     "system/test_redis_operation.py::test_second_deployment_*",
     "system/test_postgres_operation.py::test_first_calls_*",
+    # A real deployment keeps its alerts and dashboards.
+    "system/test_monitoring.py::test_every_dashboard_query_*",
+    # tests/integration/recovery replaces workers without a recovery.
+    "chaos/test_failure_scenarios.py::test_long_runs_*",
     # One seed on separate hosts stays, as do the failovers of each store and a flush and random kills under load.
     "chaos/test_breakers.py::*",
     "chaos/test_random_faults.py::*",
@@ -212,7 +222,7 @@ KEPT = (
     f"compatibility/test_upgrade_turns.py::test_interrupted_turn_*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_turns.py::test_answer_wakes_*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_work.py::*[{PREVIOUS}/sqlite-without-the-checkout]",
-    "compatibility/test_upgrade_work.py::test_archive_*",
+    "compatibility/test_upgrade_work.py::test_archive_*/sqlite]",
     f"compatibility/test_upgrade_people.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_environments.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_pending.py::*[{PREVIOUS}/postgresql]",
@@ -262,7 +272,10 @@ POSTGRES_REPEATS = tuple(
 SLOW_VARIANTS = (
     # test_polling.py and test_reviews.py keep watches and reviews on PostgreSQL.
     "integration/watches/test_automatic_reviews.py::*[*postgresql*",
+    # GitHub and GitLab stay, and test_reviews.py keeps reviews on Gitea.
+    "integration/watches/test_automatic_reviews.py::*-gitea]",
     # The first seeds stay.
+    "model/test_apply_machine.py::test_apply_gives_*Machine-1]",
     "model/test_pull_request_life.py::test_rules_hold_after_each_step[1]",
     "model/test_shared_bases.py::test_every_live_snapshot_*[1-*",
     "model/test_shared_bases.py::test_every_live_snapshot_*[2-*",
@@ -280,9 +293,13 @@ SLOW_VARIANTS = (
     "integration/api/test_isolation.py::test_missing_or_invalid_key_*[sqlite-wrong]",
     "integration/attempts/test_damaged_bases.py::test_repeated_setup_*[chosen0]",
     "integration/attempts/test_damaged_bases.py::test_setup_runs_again_*[chosen1]",
+    "integration/attempts/test_single_use.py::test_pod_with_a_damaged_arrival_*[{*",
     "integration/attempts/test_spare_directories.py::test_work_survives_*[removed]",
     "integration/changes/test_change_actions.py::test_worker_adds_nothing_*[False-closed]",
     "integration/changes/test_change_actions.py::test_worker_adds_nothing_*[True-merged]",
+    "integration/changes/test_change_upkeep.py::test_failed_check_is_repaired_*[shell]",
+    "integration/changes/test_change_upkeep.py::test_schedule_meets_*[None]",
+    "integration/repositories/test_descriptions.py::test_kill_while_describing_*[True-None]",
     "integration/repositories/test_publishing.py::test_agents_rebase_keeps_*[git rm*",
     "integration/repositories/test_publishing.py::test_next_turn_starts_*[rebase]",
     "integration/repositories/test_publishing.py::test_restart_keeps_the_edits_*[merge]",
