@@ -23,6 +23,7 @@ from oah.core.model.sessions.applies import WHOLE, Change, Outcome, Step, order_
 from oah.core.model.sessions.delegation import LEAD
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.core.policy.delegation.merges import list_undone, name_marker
+from oah.core.policy.sessions import remains
 from oah.errors import Conflict, NotFound, OahError
 from oah.files import journal
 
@@ -97,7 +98,7 @@ class Checkout:
         with _explain_refusal():
             plan = self.plan(request)
             step = plan.record()
-            outcome = replace(plan.describe(), before=_collect_before([*plan.kept, step]))
+            outcome = replace(plan.describe(), before=remains.collect_before([*plan.kept, step]))
             if outcome.is_repeat:
                 return outcome
             filtered = plan.files.list_filtered(plan.result.tree)
@@ -176,7 +177,7 @@ class Plan:
         self._whole = split_patch(request.changes.get(WHOLE, self._change).patch)
         own = [each for each in steps if request.series in each.changes]
         earlier = [each.changes[request.series] for each in own]
-        self._versions = Versions(trees, self._change, earlier, _collect_before(own))
+        self._versions = Versions(trees, self._change, earlier, remains.collect_before(own))
         self.files = WorkingFiles(trees, self._versions.base)
         self._read_files(own)
         count = next((count for count in range(len(own)) if not self._has_remains(own, count)), len(own))
@@ -244,7 +245,7 @@ class Plan:
 
     def list_dropped(self) -> list[str]:
         """Return the files of the applies of which the checkout has nothing left."""
-        paths = set(_collect_before(self.dropped))
+        paths = set(remains.collect_before(self.dropped))
         if self.dropped and not paths:  # Some earlier releases did not record them.
             paths.update(self._trees.compare(self.start, self._build(self.dropped[-1]).tree))
         return sorted(paths)
@@ -254,13 +255,12 @@ class Plan:
         if not self.kept and self._request.series == WHOLE:
             return []
         latest = self._trees.list_edits(self.start, self._versions.build(self._change).tree)
-        undone = set(list_undone(self._whole, latest, self._trees.list_edits(self.start, self.files.tree)))
-        if self._request.series == WHOLE and (written := _collect_before(self.kept)):
+        undone = list_undone(self._whole, latest, self._trees.list_edits(self.start, self.files.tree))
+        if self._request.series == WHOLE:
             # After a rebase, the patch also has commits that the checkout got from elsewhere.
-            undone = {path for path in undone if not written.keys().isdisjoint((path, self._find_name(path)))}
+            undone = remains.select_written(self.kept, self.files, undone)
         # A file without lines can be taken back too.
-        before = {path: entry for step in self.kept for path, entry in step.before.items()}
-        return sorted(undone.union(path for path in self._taken_back if self._is_unchanged(path, before.get(path, ""))))
+        return sorted({*undone, *remains.select_reset(self.kept, self.files, self._taken_back)})
 
     # The earlier applies
 
@@ -271,7 +271,7 @@ class Plan:
         versions = [self._versions.build(self._change), *map(self._build, steps[-1:])]
         changes = [self._trees.compare(each.base, each.tree) for each in versions]
         self.files.read(
-            {*list_names(self._whole), *_collect_before(steps), *(path for each in changes for path in each)}
+            {*list_names(self._whole), *remains.collect_before(steps), *(path for each in changes for path in each)}
         )
         # The checkout can have renamed the files of the base, and those that an earlier apply has added.
         expected = {path for path, (old, _) in changes[0].items() if old}
@@ -282,38 +282,27 @@ class Plan:
         self.files.follow_renames(expected, [self._versions.base, *(each.tree for each in versions[1:])])
 
     def _find_name(self, path: str) -> str:
-        return self.files.renames.get(path, path)
+        return remains.find_name(self.files, path)
 
     def _has_remains(self, steps: Sequence[Step], count: int) -> bool:
         """Return whether the checkout has anything left of the steps after the first `count`."""
-        before = _collect_before(steps[count:])
-        after = {path: entry for step in steps[count:] for path, entry in step.after.items()}
-        if any(before[path] != entry == self.files.get_entry(path) for path, entry in after.items()):
-            return True
-        changes = [each.changes[self._request.series] for each in steps]
-        origin = self._versions.find_origin(changes[-1], changes[count - 1] if count else None)
-        remains, rewritten = self._list_remains(self._build(steps[-1]), origin)
-        if before:
-            remains &= {self._find_name(path) for path, entry in before.items() if not self._is_unchanged(path, entry)}
-        # Other lines in the place of the agent's can be a rewrite, or an edit after a reset. The other files decide.
-        is_reset = any(self._find_name(path) not in remains for path in before if before[path] != after.get(path))
-        return bool(remains - rewritten if is_reset else remains)
 
-    def _is_unchanged(self, path: str, entry: str) -> bool:
-        return self.files.get_entry(path) == entry and path not in self.files.renames
+        def find_traces() -> remains.Traces:
+            changes = [each.changes[self._request.series] for each in steps]
+            origin = self._versions.find_origin(changes[-1], changes[count - 1] if count else None)
+            return self._find_traces(self._build(steps[-1]), origin)
 
-    def _list_remains(self, version: Version, older: str) -> tuple[set[str], set[str]]:
-        """Return the files that would change or conflict if the checkout went from a version back to an older tree.
+        return remains.has_remains(steps[count:], self.files, find_traces)
 
-        The second set has those among them that only conflict, and have none of the version's new lines.
-        """
+    def _find_traces(self, version: Version, older: str) -> remains.Traces:
+        """Return what would happen if the checkout went from a version back to an older tree."""
         self.files.read(self._trees.compare(version.tree, older))
         reverted = self._trees.revert(self.files.tree, older, version.tree)
-        remains = {*self._trees.compare(self.files.tree, reverted.tree), *reverted.conflicts}
+        affected = {*self._trees.compare(self.files.tree, reverted.tree), *reverted.conflicts}
         if not reverted.conflicts:
-            return remains, set()
+            return remains.Traces(affected)
         kept = map(self._find_name, self._trees.list_kept(older, version.tree, self.files.tree))
-        return remains, set(reverted.conflicts).difference(kept)
+        return remains.Traces(affected, set(reverted.conflicts).difference(kept))
 
     @cached_property
     def _taken_back(self) -> list[str]:
@@ -321,17 +310,9 @@ class Plan:
         if not self.kept:
             return []
         version = self._build(self.kept[-1])
-        before = {path: entry for step in self.kept for path, entry in step.before.items()}
         different = self._trees.compare(version.tree, self.files.tree)
-        applied = self._trees.compare(version.base, version.tree)
-        if not (paths := [path for path in applied if path in different and (path in before or not before)]):
-            return []
-        remains, _ = self._list_remains(version, version.base)
-        return [
-            path
-            for path in paths
-            if self._find_name(path) not in remains or (path in before and self._is_unchanged(path, before[path]))
-        ]
+        edited = [path for path in self._trees.compare(version.base, version.tree) if path in different]
+        return remains.list_taken_back(self.kept, self.files, edited, lambda: self._find_traces(version, version.base))
 
     # The merge
 
@@ -393,11 +374,6 @@ class Plan:
         suspects.update(self.result.conflicts, *(step.conflicts for step in self.kept))
         markers = [name_marker(side) for side in (self._request.labels[1], LEAD)]
         return self._trees.list_marked(self.result.tree, suspects, markers)
-
-
-def _collect_before(steps: Sequence[Step]) -> dict[str, str]:
-    """Return the entry that each file had before the first of these steps that changed it."""
-    return {path: entry for step in reversed(steps) for path, entry in step.before.items()}
 
 
 def _omit(parts: Sequence[FilePatch], paths: set[str]) -> Iterator[bytes]:
