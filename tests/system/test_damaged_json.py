@@ -24,6 +24,7 @@ from oah.core.model.fleet.rollout import RolloutRules
 from oah.core.model.runs.schedule import Overlap
 from oah.core.model.watches.forge import ItemKind, ItemRef
 from oah.core.model.watches.watch import Thread, Watch
+from oah.core.options import PENDING_SETTINGS
 from oah.core.policy.changes.pacing import Window
 from oah.core.policy.monitoring.tracing import build_spans
 from oah.ports.store.changes import DueChange
@@ -34,7 +35,7 @@ from oah.ports.store.protocol import RecoveryAction
 from oah.settings import Settings
 from tests.support.harnesses.api import deploy
 from tests.support.harnesses.bus import open_engine
-from tests.support.harnesses.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import StoreDriver, fence_of
 from tests.support.samples.breakers import failure_of, session_value
 
 FULL = bool(os.environ.get("OAH_TEST_FULL"))
@@ -52,13 +53,16 @@ def populate(api, driver):
     client, store = api.client(), driver.store
     webhook = client.create_webhook("https://hooks.invalid/")
     ended, active, waiting = (client.create_session("shell")["id"] for _ in range(3))
-    run, parent = driver.submit(ended), driver.submit(active)
+    run = driver.submit(ended)
+    store.cancellations.cancel_runs([driver.submit(active).id], None, by="test")  # It keeps a copy of the settings.
+    parent = driver.submit(active, options={PENDING_SETTINGS: {"env": {"STAGE": "test"}}})
     for action in (RecoveryAction.REQUEUE, RecoveryAction.QUARANTINE):
         driver.start(ended)
         driver.recover(driver.owner(ended), action)
     driver.submit(driver.session("closed"))
     store.cancellations.cancel_session("closed", by="test")
-    driver.start(active)
+    store.erasures.begin_erasure("era_1", store.erasures.plan_erasure("default", [driver.session("erased")]), by="test")
+    store.sessions.apply_pending_settings(fence_of(driver.start(active)))
     for options in ({"parent_run_id": parent.id}, {"deadline_at": PAST}, {"delay": timedelta(milliseconds=1)}, {}):
         driver.submit(waiting, **options)
     store.runs.cancel(parent.id, None, by="test")
@@ -87,6 +91,7 @@ def populate(api, driver):
         "mailboxes": "box",
         "schedules": schedule["id"],
         "webhooks": webhook["id"],
+        "erasures": "era_1",
         "jobs": "job_1",
         "rollouts": "rol_1",
         "dead-letters": client.dead_letters()[0]["id"],

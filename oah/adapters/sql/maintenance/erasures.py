@@ -10,6 +10,7 @@ from sqlalchemy import Column, Connection, delete, exists, func, literal_column,
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import in_values, now
+from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.maintenance.audit_details import clear_details, clear_linked_details
@@ -106,7 +107,7 @@ class ErasureRepository(Repository):
             workspace_id=row.workspace_id,
             session_ids=session_ids,
             run_count=row.run_count,
-            kept_forks=tuple(row.kept_forks),
+            kept_forks=decode_or(_decode_forks, row.kept_forks, ()),
         )
         return Erasure(
             id=row.id, plan=plan, created_by=row.created_by, created_at=row.created_at, finished_at=row.finished_at
@@ -243,3 +244,9 @@ def _delete_bus_messages(connection: Connection, run_ids: Sequence[RunId]) -> No
         ):
             for table in (inbox, outbox):
                 connection.execute(delete(table).filter_by(**request))
+
+
+def _decode_forks(value: Any) -> tuple[SessionId, ...]:
+    if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
+        raise TypeError("kept_forks is not a list of session IDs")
+    return tuple(value)

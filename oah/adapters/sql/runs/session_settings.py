@@ -206,13 +206,18 @@ def _add_copy(connection: Connection, session: Session) -> int:
 
 def _correct_earlier_runs(connection: Connection, session_id: SessionId, columns: Mapping[str, Any]) -> None:
     for copy in connection.execute(select(run_settings).filter_by(session_id=session_id)).all():
-        if (settings := merge_columns(copy.settings, columns)) != copy.settings:
+        if (settings := _correct_copy(copy, columns)) != copy.settings:
             this = update(run_settings).filter_by(session_id=session_id, version=copy.version)
             connection.execute(this.values(settings=settings))
     finished = _REQUESTS.where(runs.c.session_id == session_id, text(ENDED), _MAY_HAVE_REQUEST)
     waiting = [run for run in connection.execute(finished) if _read_request(run) is not None]
     for run in (*waiting, *_list_kept_requests(connection, session_id)):
         _write_request(connection, run, merge_columns(run.options[PENDING_SETTINGS], columns))
+
+
+@row_decoder
+def _correct_copy(copy: Row[Any], columns: Mapping[str, Any]) -> dict[str, Any]:
+    return merge_columns(copy.settings, columns)
 
 
 def _require_lasting_change(connection: Connection, changed: Session, columns: Mapping[str, Any]) -> None:

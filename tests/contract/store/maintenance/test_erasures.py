@@ -48,3 +48,11 @@ def test_audit_details_go_even_if_retention_has_deleted_their_run(store, store_d
     assert list_notes() == ["about s1", "about s2"]
     store.erasures.delete_session("s3" if key else "s1")
     assert list_notes() == ["", "about s2"]
+
+
+@pytest.mark.parametrize("damage", ["null", "[1]", '"s2"'])
+def test_damaged_list_of_forks_does_not_stop_an_erasure(store, store_driver, damage):
+    plan = store.erasures.plan_erasure("default", [store_driver.session("s2")])
+    store.erasures.begin_erasure("era_1", plan, by="test")
+    store_driver.behind.query(f"UPDATE erasures SET kept_forks = '{damage}'")
+    assert store.erasures.get_erasure("era_1", None).plan == plan

@@ -7,6 +7,7 @@ import pytest
 
 from oah.core.options import PENDING_SETTINGS
 from oah.core.policy.maintenance.retention import RetentionKind
+from oah.errors import Conflict
 from tests.support.harnesses.store_driver import fence_of
 
 ENV = {"STAGE": "test"}
@@ -96,3 +97,13 @@ def test_copies_exist_only_after_a_change_and_expire_with_their_runs(store, stor
     store.retention.prune(RetentionKind.EVENTS, age, after=None, limit=10)
     store.retention.prune_runs(store.retention.find_prunable_runs(age, after=None, limit=10).ids, age)
     assert (counts, count_copies()) == ([0, 0, 1, 1], 0)
+
+
+def test_update_names_a_damaged_copy_and_changes_nothing(store, store_driver):
+    for stage in ("old", "new"):
+        store_driver.submit(**request(stage))
+        work(store_driver)
+    store_driver.behind.query("UPDATE run_settings SET settings = '[1]'")
+    with pytest.raises(Conflict, match="row of 's1' cannot be decoded"):
+        store.sessions.update_session("s1", None, {"env": {"STAGE": "fixed"}})
+    assert store.sessions.get_session("s1", None).env == {"STAGE": "new"}
