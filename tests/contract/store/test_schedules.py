@@ -88,10 +88,10 @@ def fire(scheduler: ScheduleService, *, catch_up: float = 60) -> None:
 
 
 def overdue(store_driver: StoreDriver, schedule: Schedule, *, minutes: int = 0) -> datetime:
-    """Make the schedule due `minutes` before its latest fire time."""
+    """Make the schedule due `minutes` before its latest fire time, or before now if it names no second."""
     now = datetime.fromtimestamp(store_driver.store.now(), UTC)
     fields = schedule.cron.split()
-    second = int(fields[0]) if len(fields) == 6 and fields[0].isdigit() else 0
+    second = int(fields[0]) if len(fields) == 6 and fields[0].isdigit() else now.second
     due = now.replace(microsecond=0) - timedelta(minutes=minutes, seconds=(now.second - second) % 60)
     store_driver.store.schedules.update_schedule(schedule.id, None, {"next_at": due}, by="test")
     return due
