@@ -23,7 +23,7 @@ from benchmarks import (
     turn_costs,
     turns,
 )
-from benchmarks.report import publish
+from benchmarks.report import publish, wait_for_quiet_machine
 
 BENCHMARKS = {
     "agent-turns": agent_turns.measure,
@@ -53,6 +53,11 @@ UNPUBLISHED = ("checkpoints", "snapshots", "turns")
 @click.option("--quick", is_flag=True, help="Check the benchmark with a small workload, and leave the docs unchanged.")
 def main(name: str, *, quick: bool) -> None:
     """Run a benchmark and write its section of docs/reference/performance.md."""
+    if not quick:
+        try:
+            wait_for_quiet_machine()
+        except TimeoutError as error:
+            raise click.ClickException(str(error)) from error
     report = BENCHMARKS[name](quick=quick)
     click.echo(f"{report.text}\n\n{report.comparison}".strip())
     if report.text and not quick and name not in UNPUBLISHED:

@@ -105,7 +105,7 @@ def measure(*, quick: bool) -> Report:
     env = {"PATH": real_agents.path("claude-code", "codex", *real_agents.ACP_ADAPTERS)}
     with (
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name,
-        mock_model() as model,
+        mock_model(pause_seconds=0) as model,
         Fleet(Path(name, "data"), workers=1, slots=4 * rounds, lease_seconds=60, env=env) as fleet,
     ):
         rows = [measure_program(fleet.client, each, model, Path(name), rounds) for each in ("claude-code", "codex")]

@@ -185,7 +185,7 @@ def measure(*, quick: bool) -> Report:
     current: list[Sample] = []
     previous: list[Sample] = []
     alone = []
-    with tempfile.TemporaryDirectory() as name, mock_model() as model, open_previous() as earlier:
+    with tempfile.TemporaryDirectory() as name, mock_model(pause_seconds=0) as model, open_previous() as earlier:
         env = real_agents.environment("claude-code-acp", model.url, Path(name))
         # The previous release's README also installs the ACP adapter.
         env |= {"PATH": real_agents.path("claude-code", real_agents.package_of("claude-code-acp"))}

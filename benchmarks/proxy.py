@@ -98,7 +98,7 @@ def compare_turns(client: Client, agent: str, directory: Path, rounds: int) -> l
     progress("warm turns")
     rules = load_profiles()[agent].proxy
     assert rules is not None
-    with mock_model() as model:
+    with mock_model(pause_seconds=0) as model:
         env = real_agents.environment(agent, model.url, directory)
         client.set_secret("MODEL", KEY, origin=model.url)
         bound = {**env, rules.keys[0]: {"secret": "MODEL"}}

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import median
+from statistics import fmean, median
 
 import psutil
 from rq import Queue
@@ -43,6 +43,8 @@ _CLAUDE = ("claude", "-p", "--permission-mode=acceptEdits", "--allowedTools=Bash
 _WARM_UP_ROUNDS = 2
 _SETTLING_SECONDS = 0.5
 """The time after a result in which a system's remaining work is still counted."""
+_IDLE_SECONDS = 1.0
+"""The time after that in which only a system's timers run."""
 
 
 @dataclass(frozen=True)
@@ -58,7 +60,10 @@ class System:
     parts: Callable[[], Mapping[str, Sequence[int]]]
 
     def measure(self, model: MockModel) -> dict[str, float]:
-        """Return a turn's elapsed seconds, and each part's CPU seconds."""
+        """Return a turn's elapsed seconds, each part's CPU seconds, and the timers' CPU seconds per second.
+
+        Timers run with or without a turn, so their share is subtracted from each part.
+        """
         commands = [*(f"wc -l src/{number}.txt" for number in range(1, TOOL_CALLS)), EDIT]
         prompt = model.plan(*(Response(tool="Bash", arguments={"command": each}) for each in commands), REPLY)
         parts = self.parts()
@@ -69,7 +74,11 @@ class System:
         time.sleep(_SETTLING_SECONDS)
         if REPLY not in reply:
             raise RuntimeError(f"the turn did not complete: {reply}")
-        return {"elapsed": elapsed} | {name: cpu_seconds(pids) - before[name] for name, pids in parts.items()}
+        after = {name: cpu_seconds(pids) for name, pids in parts.items()}
+        time.sleep(_IDLE_SECONDS)
+        timers = {name: (cpu_seconds(pids) - after[name]) / _IDLE_SECONDS for name, pids in parts.items()}
+        used = {name: after[name] - before[name] - timers[name] * (elapsed + _SETTLING_SECONDS) for name in parts}
+        return {"elapsed": elapsed, "timers": timers["total"], **used}
 
 
 @dataclass(frozen=True)
@@ -181,7 +190,7 @@ def measure(*, quick: bool) -> Report:
     samples: dict[str, list[dict[str, float]]] = defaultdict(list)
     with ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp", ignore_cleanup_errors=True)))
-        site = Site(stack.enter_context(mock_model()), stack.enter_context(GitServer(root)), root)
+        site = Site(stack.enter_context(mock_model(pause_seconds=0)), stack.enter_context(GitServer(root)), root)
         threading.Thread(target=site.server.serve_forever, daemon=True).start()
         stack.callback(site.server.shutdown)
         previous = start_oah(site, stack.enter_context(previous_source()))
@@ -202,15 +211,24 @@ def _build_report(samples: Mapping[str, Sequence[Mapping[str, float]]], machine:
     def compare(name: str, part: str) -> str:
         return "" if name == "OAH" else f"{read('OAH', part) / read(name, part):.2f} ×"
 
-    header = ["System", "Elapsed, s", "CPU, s", "OAH's time ÷ it", "OAH's CPU ÷ it"]
+    def read_timers(name: str) -> float:
+        return 1000 * fmean(each["timers"] for each in samples[name])  # A median would show the clock's steps of 10 ms.
+
+    header = ["System", "Elapsed, s", "CPU, s", "OAH's time ÷ it", "OAH's CPU ÷ it", "Timers, CPU ms per second"]
     rows: list[list[str | float]] = [
-        [name, read(name, "elapsed"), read(name, "total"), compare(name, "elapsed"), compare(name, "total")]
+        [
+            name,
+            *(read(name, part) for part in ("elapsed", "total")),
+            *(compare(name, part) for part in ("elapsed", "total")),
+            f"{read_timers(name):.0f}",
+        ]
         for name in ("OAH", BARE, JOB)
     ]
+    delay = f"OAH adds {read('OAH', 'elapsed') - read(BARE, 'elapsed'):.2f} s to the bare client's turn."
     own, before = (median(each["worker"] - each["agent"] for each in samples[name]) for name in ("OAH", PREVIOUS))
     shares = f"Of OAH's CPU time, Claude Code takes {read('OAH', 'agent'):.2f} s, and the worker with git {own:.2f} s."
     compared: list[str | float] = ["The worker's side, without the agent", own, before, f"{own / before:.2f} ×"]
     return Report(
-        f"{table(header, rows)}\n\n{shares}\n\n{machine}",
+        f"{table(header, rows)}\n\n{delay} {shares}\n\n{machine}",
         comparison=table(["CPU, s", "OAH", f"OAH {PREVIOUS}", "Ratio"], [compared]),
     )

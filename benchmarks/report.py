@@ -6,7 +6,7 @@ import os
 import platform
 import re
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -16,7 +16,10 @@ from oah import __version__
 
 PAGE = Path(__file__).parents[1] / "docs" / "reference" / "performance.md"
 PLOT_NAME = "throughput.svg"
-_LOAD_AT_START = os.getloadavg()[0]
+QUIET_CORES = 0.2
+"""The CPU use, in cores, below which a machine counts as idle."""
+_QUIET_SECONDS = 3
+_PATIENCE_SECONDS = 300
 
 
 @dataclass(frozen=True)
@@ -49,14 +52,23 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str | float | None]]) -
     return "\n".join(f"| {' | '.join(map(format_value, line))} |" for line in lines)
 
 
+def wait_for_quiet_machine(measure_percent: Callable[[float], float] = psutil.cpu_percent) -> None:
+    """Return once the machine has been idle for a few seconds. Raises TimeoutError."""
+    for _ in range(_PATIENCE_SECONDS // _QUIET_SECONDS):
+        cores = measure_percent(_QUIET_SECONDS) / 100 * (os.cpu_count() or 1)
+        if cores < QUIET_CORES:
+            return
+        print(f"waiting for an idle machine: other work uses {cores:.1f} cores", file=sys.stderr, flush=True)
+    raise TimeoutError(f"the machine is still busy after {_PATIENCE_SECONDS} seconds; stop its other work")
+
+
 def describe_machine() -> str:
-    """Name the release and the hardware, and say how busy the machine was before the benchmark."""
+    """Name the release and the hardware."""
     model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     return (
         f"OAH {__version__}, measured on {len(os.sched_getaffinity(0))} cores "
         f"({model[1] if model else platform.machine()}) "
-        f"with {psutil.virtual_memory().total / 2**30:.0f} GiB and Python {platform.python_version()}. "
-        f"The load average at the start was {_LOAD_AT_START:.1f}."
+        f"with {psutil.virtual_memory().total / 2**30:.0f} GiB and Python {platform.python_version()}."
     )
 
 

@@ -37,6 +37,7 @@ HISTORY_COMMITS = 2000
 FILES_PER_COMMIT = 3
 WORDS_PER_FILE = 333
 EDIT = f"Edit a file.\n\n[[use:Bash {json.dumps({'command': 'date +%N >> src/0/0/0.txt'})}]]"
+ROUNDS = 5
 TURNS: tuple[tuple[str, str, dict[str, Any]], ...] = (
     ("Unchanged turn", "Say hello", {}),
     ("Edit, check and push", EDIT, {"publish": {}}),
@@ -92,21 +93,6 @@ class Trial:
             raise RuntimeError(f"the run did not complete cleanly: {result}")
         return used
 
-    def measure_turns(self, sessions: Mapping[str, str], rounds: int) -> tuple[dict[str, float], float]:
-        """Return the median CPU seconds of both kinds of turn, and of `git status`.
-
-        The keys of `sessions` are suffixes for the rows' names. The sessions and `git status` alternate, because the
-        speed of a shared machine drifts.
-        """
-        samples = defaultdict(list)
-        status = []
-        for kind, prompt, options in TURNS:
-            for _ in range(rounds):
-                for suffix, session in sessions.items():
-                    samples[f"{kind}{suffix}"].append(self.turn(session, prompt, **options))
-                    status += [self._time_git_status(session) for _ in range(3)]
-        return {name: statistics.median(values) for name, values in samples.items()}, statistics.median(status)
-
     def start_session(self) -> tuple[str, float, int]:
         """Run a new session's first turn. Return its ID, its CPU seconds and the bytes that it stored."""
         before = self._stored_bytes()
@@ -122,7 +108,8 @@ class Trial:
         (self.root / "worker").rename(self.root / "lost")
         self.fleet.restart(0)
 
-    def _time_git_status(self, session: str) -> float:
+    def time_git_status(self, session: str) -> float:
+        """Return the CPU seconds of `git status` in a session's clone."""
         before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
         git(self.root / "worker/work" / session, "--no-optional-locks", "status")
         return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before
@@ -159,51 +146,75 @@ def deploy(repository: Repository, source: Path, **settings: str) -> Iterator[Tr
         }
         own = {"worker-1": {"OAH_DATA_DIR": str(root / "worker")}}
         fleet = Fleet(root / "api", workers=1, redis_url=redis.url, lease_seconds=30, env=env, own=own)
-        provider = real_agents.environment(AGENT, stack.enter_context(mock_model()).url, root)
+        provider = real_agents.environment(AGENT, stack.enter_context(mock_model(pause_seconds=0)).url, root)
         yield Trial(root, stack.enter_context(fleet), repository, provider)
 
 
-def measure_release(trial: Trial, *, rounds: int, moves: bool) -> dict[str, str]:
-    """Return one column of the table."""
-    session, first_seconds, first_bytes = trial.start_session()
-    _, second_seconds, second_bytes = trial.start_session()
-    seconds = {"First turn": first_seconds, "First turn of a second session": second_seconds}
-    stored = {"Stored by the first session": first_bytes, "Stored by a second session": second_bytes}
-    sessions = {"": session}
-    if moves:
+class Column:
+    """The measurements of one release."""
+
+    def __init__(self, trial: Trial) -> None:
+        """Start the sessions, and measure their first turns."""
+        self._trial = trial
+        self._seconds: dict[str, list[float]] = defaultdict(list)
+        self._status: list[float] = []
+        moved, first_seconds, first_bytes = trial.start_session()
+        _, second_seconds, second_bytes = trial.start_session()
+        self._seconds |= {"First turn": [first_seconds], "First turn of a second session": [second_seconds]}
+        self._stored = {"Stored by the first session": first_bytes, "Stored by a second session": second_bytes}
         trial.repository.move_main(trial.repository.later)
-        stored["The same, ten commits later"] = trial.start_session()[2]
+        self._stored["The same, ten commits later"] = trial.start_session()[2]
         trial.replace_worker()
         trial.fleet.wait_workers(within=120)
-        unmoved, _, stored["The same, on a new worker"] = trial.start_session()
+        unmoved, _, self._stored["The same, on a new worker"] = trial.start_session()
         fork = trial.fleet.client.fork_session(unmoved)["id"]
-        sessions = {"": unmoved, ", after a fork": fork, ", after a move": session}
+        self._sessions = {"": unmoved, ", after a fork": fork, ", after a move": moved}
         trial.turn(fork)
-        trial.turn(session)
-    turns, status = trial.measure_turns(sessions, rounds)
-    seconds |= turns
-    return {
-        "`git status`": f"{status:.3f} s",
-        **{name: f"{value:.2f} s, {value / status:.1f} ×" for name, value in seconds.items()},
-        **{name: f"{value / 1e6:.1f} MB, {value / first_bytes:.1%}" for name, value in stored.items()},
-    }
+        trial.turn(moved)
+
+    def measure_round(self, kind: str, prompt: str, options: Mapping[str, Any]) -> None:
+        """Measure a turn in each session. `git status` runs in between, because a shared machine's speed drifts."""
+        for suffix, session in self._sessions.items():
+            self._seconds[f"{kind}{suffix}"].append(self._trial.turn(session, prompt, **options))
+            self._status += [self._trial.time_git_status(session) for _ in range(3)]
+
+    def describe(self) -> dict[str, str]:
+        """Return the table's cells by row."""
+        status = statistics.median(self._status)
+        seconds = {name: statistics.median(values) for name, values in self._seconds.items()}
+        first_bytes = next(iter(self._stored.values()))
+        return {
+            "`git status`": f"{status:.3f} s",
+            **{name: f"{value:.2f} s, {value / status:.1f} ×" for name, value in seconds.items()},
+            **{name: f"{value / 1e6:.1f} MB, {value / first_bytes:.1%}" for name, value in self._stored.items()},
+        }
+
+
+def measure_releases(directory: Path, sources: Mapping[str, Path], files: int, rounds: int) -> dict[str, Column]:
+    """Give each release the same work on its own copy of a repository, in alternating rounds."""
+    with ExitStack() as stack:
+        columns = {}
+        for version, source in sources.items():
+            progress(f"{files:,} files, {version}")
+            repository = Repository(directory / f"{files}-{version}.git", files)
+            columns[version] = Column(stack.enter_context(deploy(repository, source)))
+        for turn in TURNS:
+            for _ in range(rounds):
+                for column in columns.values():
+                    column.measure_round(*turn)
+    return columns
 
 
 def measure(*, quick: bool) -> Report:
     """Measure both releases at each size."""
-    columns = {}
-    machine = describe_machine()
+    current, compared = {}, {}
     with tempfile.TemporaryDirectory(dir="/var/tmp") as name, previous_source() as previous:
+        sources = {__version__: PROJECT, PREVIOUS: previous}
         for files in (500,) if quick else (5_000, 50_000):
-            repository = Repository(Path(name, f"{files}.git"), files)
-            for version, source in ((__version__, PROJECT), (PREVIOUS, previous)):
-                title = f"{files:,} files, {version}"
-                progress(title)
-                is_current = source == PROJECT
-                with deploy(repository, source) as trial:
-                    columns[title] = measure_release(trial, rounds=5 if is_current else 1, moves=is_current)
-    current = {title.removesuffix(f", {__version__}"): each for title, each in columns.items() if __version__ in title}
-    return Report(f"{_tabulate(current)}\n\n{machine}", comparison=_tabulate(columns))
+            columns = measure_releases(Path(name), sources, files, rounds=1 if quick else ROUNDS)
+            current[f"{files:,} files"] = columns[__version__].describe()
+            compared |= {f"{files:,} files, {version}": each.describe() for version, each in columns.items()}
+    return Report(f"{_tabulate(current)}\n\n{describe_machine()}", comparison=_tabulate(compared))
 
 
 def _tabulate(columns: Mapping[str, Mapping[str, str]]) -> str:

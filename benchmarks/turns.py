@@ -74,7 +74,7 @@ def measure(*, quick: bool) -> Report:
     machine = describe_machine()
     with (
         tempfile.TemporaryDirectory() as name,
-        mock_model() as model,
+        mock_model(pause_seconds=0) as model,
         Fleet(Path(name, "data"), workers=1, lease_seconds=30, env={"PATH": path}) as fleet,
     ):
         client, project = fleet.client, create_repository(Path(name, "project"), {"a": b""})

@@ -41,6 +41,7 @@ ERRORS = {  # status: Anthropic type, OpenAI code, Google status, message
 }
 _DIRECTIVE = re.compile(r"\[\[(say|script|long|wait|fail|use):(.*?)\]\](?!\])", re.DOTALL)
 _COMPACTION = "compaction_trigger"
+_PAUSE_SECONDS = 0.01
 _PLAN = re.compile(r"\[\[plan:(\d+)\]\]")
 _CONTEXT = re.compile(r"<([A-Za-z_-]+)>.*?</\1>", re.DOTALL)
 """Matches tagged context that agent programs add to user messages."""
@@ -372,7 +373,7 @@ class _Handler(BaseHTTPRequestHandler):
             head = f"event: {name}\n" if name else ""
             self.wfile.write(f"{head}data: {data}\n\n".encode())
             self.wfile.flush()
-            self.server.model.closing.wait(0.01)
+            self.server.model.closing.wait(self.server.model.pause_seconds)
 
 
 class _Server(ThreadingHTTPServer):
@@ -382,9 +383,13 @@ class _Server(ThreadingHTTPServer):
 
 
 class MockModel:
-    """A running mock server. `url` is its base URL, and `asked` records all requests."""
+    """A running mock server. `url` is its base URL, and `requests` records all requests.
 
-    def __init__(self) -> None:
+    It waits `pause_seconds` after each event of a stream, so that a program gets the reply in pieces.
+    """
+
+    def __init__(self, *, pause_seconds: float = _PAUSE_SECONDS) -> None:
+        self.pause_seconds = pause_seconds
         self.requests: list[ModelRequest] = []
         self.scripts: list[str] = []
         self._plans: list[deque[Response]] = []
@@ -459,9 +464,9 @@ class MockModel:
 
 
 @contextlib.contextmanager
-def mock_model() -> Iterator[MockModel]:
+def mock_model(*, pause_seconds: float = _PAUSE_SECONDS) -> Iterator[MockModel]:
     """Run a mock server for the duration of the block."""
-    model = MockModel()
+    model = MockModel(pause_seconds=pause_seconds)
     try:
         yield model
     finally:
