@@ -28,6 +28,7 @@ from tests.compatibility import (
     stored_conversations,
     stored_data,
     stored_environments,
+    stored_losses,
     stored_pending,
     stored_people,
     stored_review,
@@ -106,7 +107,9 @@ def record_data(name: str, database_url: str | None) -> None:
         env |= stored_conversations.SETTINGS
         fleet = Fleet(directory, workers=1, database_url=database_url, redis_url=redis.url, env=env, lease_seconds=30)
         with fleet, Api(fleet) as api:
-            manifest = stored_data.write_history(api)
+            suspects = stored_losses.write_suspects(api, fleet)  # First, so that the losses affect no other run.
+            manifest = stored_data.write_history(api) | {"suspects": suspects}
+            manifest["erasure"] = stored_losses.write_erasure(api)
             manifest["watch"] = stored_watch.write_watch(api, forge)
             manifest["review"] = stored_review.write_review(api, forge)
             manifest["pending"] = stored_pending.write_forge_work(api, forge)

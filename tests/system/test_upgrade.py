@@ -257,7 +257,7 @@ def test_private_server_data_continues_after_an_upgrade_and_a_rollback(release):
         assert laptop.processes() == []
 
 
-@pytest.mark.parametrize("release", ["0.9.0"], indirect=True)
+@pytest.mark.parametrize("release", list_versions(since="0.9.0"), indirect=True)
 def test_worktree_that_a_release_applied_twice_is_applied_again_after_an_upgrade_and_a_rollback(release):
     def apply(command):
         laptop.exec("-c", command)

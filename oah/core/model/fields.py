@@ -52,7 +52,7 @@ class FieldRule:
     since: str = ""
 
 
-PREVIOUS_RELEASE = "0.9.0"
+PREVIOUS_RELEASE = "0.10.0"
 """The release that must be able to read what this one stores."""
 _NO_PATH: tuple[str, ...] = ()
 

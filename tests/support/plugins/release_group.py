@@ -227,6 +227,8 @@ KEPT = (
     f"compatibility/test_upgrade_environments.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_pending.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_conversations.py::*[{PREVIOUS}/postgresql]",
+    f"compatibility/test_upgrade_losses.py::*[{PREVIOUS}/postgresql]",
+    f"system/test_upgrade.py::test_worktree_that_*[{PREVIOUS}]",
     f"system/test_upgrade.py::test_private_server_*[{PREVIOUS}]",
     f"system/test_upgrade.py::test_rolling_*[{PREVIOUS}-fresh]",
     f"system/test_upgrade.py::test_script_*[{PREVIOUS}-current]",
