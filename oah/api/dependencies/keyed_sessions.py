@@ -52,6 +52,7 @@ def build_keyed_sessions(state: ApiState, caller: Principal, body: SessionBody, 
         key=key,
         spec=body,
         rules=context.rules,
+        read_defaults=lambda: context.store.access.get_workspace(workspace_id).defaults,
         prepare=prepare,
         update_idle=update_idle,
     )

@@ -15,7 +15,12 @@ from oah.core.model.runs.run import OnBusy
 from oah.core.model.sessions.session import Session
 from oah.core.options import PENDING_SETTINGS, SUBMIT_WARNING, RunOptions
 from oah.core.policy.access import admission
-from oah.core.policy.sessions.keys import explain_excess_rights, find_descriptive_changes, require_same_fixed_fields
+from oah.core.policy.sessions.keys import (
+    choose_level,
+    explain_excess_rights,
+    find_descriptive_changes,
+    require_same_fixed_fields,
+)
 from oah.core.policy.sessions.settings import find_changes, read_settings, to_columns
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, InvalidRequest
@@ -35,6 +40,7 @@ class KeyedSessions:
 
     Attributes:
         spec: The request's session fields.
+        read_defaults: Returns the workspace's default session fields.
         prepare: Builds an unsaved session.
         update_idle: Changes a session's settings. Raises `Conflict` (`session_busy`) if it has unfinished runs.
     """
@@ -44,6 +50,7 @@ class KeyedSessions:
     key: str
     spec: SessionSpec
     rules: admission.AdmissionRules
+    read_defaults: Callable[[], Mapping[str, Any]]
     prepare: Callable[[SessionSpec], Session]
     update_idle: Callable[[Session, Mapping[str, Any]], Session]
 
@@ -99,8 +106,9 @@ class KeyedSessions:
         if run.idempotency_key and self.store.is_submitted(self.workspace_id, run.idempotency_key):
             return run  # A repeated request must not undo a later update.
         require_same_fixed_fields(self.spec, session)
-        lane = {"agent": session.lane.profile, "pool": session.lane.pool}
-        settings = read_settings(self.prepare(self.spec.model_copy(update=lane)))
+        level = choose_level(self.spec, session, self.read_defaults(), self.rules)
+        fields = {"agent": session.lane.profile, "pool": session.lane.pool, "permissions": level}
+        settings = read_settings(self.prepare(self.spec.model_copy(update=fields)))
         if described := find_descriptive_changes(self.spec, session):
             self.update_idle(session, described)  # These can change under an active run too.
         if changes := find_changes(session, settings):

@@ -174,3 +174,17 @@ def test_rewind_of_a_conversation_that_never_completed_a_run_starts_over(site):
     site.agent.will(failure("provider_error"))
     session = site.result(submit(site))["session_id"]
     assert site.client.fork_session(session, rewind=True)["key"] == "ticket-7"
+
+
+@pytest.mark.parametrize(
+    ("later", "named"), [({"permissions": "read_only"}, None), ({"permissions": "all"}, None), ({}, None), ({}, AGENT)]
+)
+def test_another_default_agent_does_not_raise_the_level(site, later, named):
+    site.client.update_workspace("default", defaults={"agent": AGENT, "permissions": "read_only"})
+    site.session = KeyedSession("ticket-7", named, update=True)
+    site.result(site.submit())
+    site.client.update_workspace("default", defaults={"agent": "codex-direct", **later})
+    site.result(site.submit())
+    site.session = KeyedSession("ticket-7", named, update=True, permissions="all")
+    site.result(site.submit())
+    assert [each.spec.options.get("permissions") for each in site.agent.turns] == ["read_only", "read_only", "all"]

@@ -30,6 +30,8 @@ MOVED = (
     "system/agents/test_prompt_text.py::*",
     # The direct profiles keep a saved approval and a removed model.
     "system/agents/test_changed_settings.py::*",
+    # Codex keeps an interrupted turn.
+    "system/agents/test_secret_remains.py::*",
     # The journeys of the two ACP adapters stay with the direct profiles.
     "system/agents/*claude-code-acp*",
     "system/agents/*codex-acp*",
@@ -217,6 +219,8 @@ MOVED = (
     "process/terminals/test_terminal_leaks.py::test_programs_*",
 )
 KEPT = (
+    "system/agents/test_secret_remains.py::*[codex-direct-interrupt]",
+    "system/agents/test_secret_remains.py::test_every_*",
     f"compatibility/test_upgrade.py::*[{PREVIOUS}/postgresql*",
     f"compatibility/test_upgrade_turns.py::test_bound_key_*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_turns.py::test_interrupted_turn_*[{PREVIOUS}/postgresql]",

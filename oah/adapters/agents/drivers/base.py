@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import oah
-from oah.adapters.agents.drivers import agent_files, user_home
+from oah.adapters.agents.drivers import agent_files, saved_variables, user_home
 from oah.adapters.agents.drivers.blocked_input import BlockedInput
 from oah.adapters.agents.drivers.output_collector import OutputCollector
 from oah.adapters.agents.drivers.provider_launch import build_proxy_variables
@@ -121,6 +121,7 @@ class PtyAgent:
             self.files.create()
             if self.profile.user_settings is not None:
                 user_home.update_links(self.spec, self.profile.user_settings)
+                saved_variables.redirect_saved_variables(self.files, self.profile.user_settings)
             agent_files.update_home_files(self.spec)
             self.write_scratch_file("boot", self.profile.boot)
         except (OSError, AgentError) as error:
@@ -432,8 +433,8 @@ class PtyAgent:
             self.process.terminal.close()
         if self.live_view is not None:
             self.context.live_views.remove(self.live_view)
-        if self.spec.user is not None and self.profile.user_settings is not None:
-            user_home.remove_saved_variables(self.spec, self.profile.user_settings)
+        if self.profile.user_settings is not None:
+            saved_variables.remove_saved_variables(self.files, self.profile.user_settings)
         self._mounts.close()
         self.remove_scratch()
 

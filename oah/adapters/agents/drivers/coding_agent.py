@@ -17,6 +17,7 @@ from oah.adapters.agents.drivers.instruction_updates import InstructionUpdates
 from oah.adapters.agents.drivers.program_memory import override_memory
 from oah.adapters.agents.drivers.prompt_paths import PromptPaths
 from oah.adapters.agents.drivers.provider_launch import add_provider
+from oah.adapters.agents.drivers.saved_variables import is_outside_home
 from oah.adapters.agents.drivers.settings_keys import isolate_from_settings
 from oah.adapters.agents.drivers.stray_turns import StrayTurns
 from oah.adapters.agents.drivers.user_home import lend_own_settings, lend_trusted_config
@@ -93,6 +94,8 @@ class CodingAgent(PtyAgent):
             self.launch.add(profile.options.tool_hook)
         if spec.deny_patterns:
             self.launch.add(profile.options.deny_rules)
+        if profile.user_settings is not None and is_outside_home(self.files, profile.user_settings):
+            self.launch.add(profile.options.save_no_variables)
         ignore_checkout(self.launch, profile, self.files)
         rules = {name: value for name, value in spec.user_rules.items() if not (own and name == "defaultMode")}
         is_trusted = profile.kind is not Kind.ACP  # The start files of the other kinds record trust.

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from oah.adapters.agents.host.sandbox import file_server
-from oah.adapters.agents.session_files import SessionFiles, open_home, remove_tree
+from oah.adapters.agents.session_files import SessionFiles, open_home
 from oah.core.dialogue.launch import format_toml_file, merge_config
 from oah.core.dialogue.user_configuration import add_beneath
 from oah.core.model.sessions.project_config import ProjectFile
@@ -31,7 +31,6 @@ _KEPT = ".oah-kept"
 """The directory that holds the session's own files while the user's files take their place."""
 _LENT = "lent"
 _MAX_FILE_BYTES = 4 << 20
-_SHELL_STATE = ("shell_snapshots", "shell-snapshots")
 _MAX_LIST_BYTES = 1 << 20
 
 
@@ -151,13 +150,6 @@ def _take_list(file: ConfinedFile) -> list[str]:
     except OSError:
         return []
     return [name for name in names if not {"", ".", ".."} & set(name.split("/"))]
-
-
-def remove_saved_variables(spec: AgentSpec, layout: SettingsLayout) -> None:
-    """Delete the copies of its environment that a program keeps for its shell, and leaves behind if it is killed."""
-    for name in _SHELL_STATE:
-        with suppress(OSError):
-            open_home(spec).call(remove_tree, f"{layout.directory}/{name}")
 
 
 def build_variables(spec: AgentSpec, layout: SettingsLayout | None, worker_path: str) -> dict[str, str]:

@@ -157,6 +157,8 @@ class OptionsTable(Schema):
     user_environment: LaunchTable | None = None
     """Applies in the [user environment](../glossary.md). `{value}` is a shell script that unsets withheld
     credentials."""
+    save_no_variables: LaunchTable | None = None
+    """Stops the program from saving its environment. Applies if its directory is outside the session's home."""
     own_permissions: LaunchTable | None = None
     """Supports `oah exec --permissions own`. `{value}` is the mode in the user's settings."""
     ignore_project: LaunchTable | None = None
@@ -179,6 +181,7 @@ class OptionsTable(Schema):
             "ignore_project",
             "ignore_local",
             "reset_model",
+            "save_no_variables",
             "ignore_skills",
             "project_files",
             "default_permissions",

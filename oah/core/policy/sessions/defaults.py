@@ -24,9 +24,14 @@ def apply_defaults(requested: Mapping[str, Any], defaults: Mapping[str, Any]) ->
     """
     fields = {name: value for name, value in requested.items() if value is not None}
     skipped = _DIRECTORY_FIELDS | {"auto_publish"} if _DIRECTORY_FIELDS & fields.keys() else frozenset()
-    if defaults.get("agent") and fields.get("agent", defaults["agent"]) != defaults["agent"]:
+    if is_for_other_agent(defaults, fields.get("agent")):
         skipped |= AGENT_FIELDS
     for name in defaults.keys() - skipped:
         default = defaults[name]
         fields[name] = {**default, **fields.get(name, {})} if name in _MERGED_FIELDS else fields.get(name, default)
     return fields
+
+
+def is_for_other_agent(defaults: Mapping[str, Any], agent: str | None) -> bool:
+    """Return whether the defaults name an agent, and `agent` is a different one."""
+    return bool(defaults.get("agent")) and agent not in (None, defaults["agent"])

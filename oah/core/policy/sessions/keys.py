@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Literal, get_args
+from typing import Any, Literal, get_args
 
 from oah.core.model.fields import SETTINGS
 from oah.core.model.runs.run import RunError
@@ -14,6 +14,7 @@ from oah.core.model.sessions.session import Session
 from oah.core.options import Permissions
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.isolation import hosts
+from oah.core.policy.sessions.defaults import is_for_other_agent
 from oah.core.policy.sessions.settings import find_level
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict
@@ -46,6 +47,24 @@ def find_descriptive_changes(spec: SessionSpec, session: Session) -> dict[str, o
     """Return the changes that give a session the title and the labels that an update names. Its other labels stay."""
     wanted = {"title": spec.title or session.title, "labels": {**session.labels, **spec.labels}}
     return {name: value for name, value in wanted.items() if value != getattr(session, name)}
+
+
+def choose_level(
+    spec: SessionSpec, session: Session, defaults: Mapping[str, Any], rules: AdmissionRules
+) -> Permissions | None:
+    """Return the permission level that an update requests, or None for the default.
+
+    Once the workspace's default agent is another one, the defaults no longer supply the session's level. The agent's
+    own default must not raise that level. A request without an agent also gets the workspace's level if that is lower.
+    """
+    agent = session.lane.profile
+    if spec.permissions is not None or not is_for_other_agent(defaults, agent):
+        return spec.permissions
+    levels = [session.options.get("permissions")]
+    if spec.agent is None and f"permissions={defaults.get('permissions')}" in rules.agent_options.get(agent, ()):
+        levels.append(defaults["permissions"])
+    builtin = _LEVELS.index(rules.default_permissions.get(agent, "all"))
+    return min((each for each in levels if each and _LEVELS.index(each) < builtin), key=_LEVELS.index, default=None)
 
 
 def explain_excess_rights(spec: SessionSpec, session: Session, rules: AdmissionRules) -> str | None:
