@@ -13,6 +13,7 @@ from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.session_file import FileEntry, Upload
 from oah.ports.homes import PreparedHome
+from oah.ports.repositories import FilterVariables
 
 
 class ReadableDirectory(Protocol):
@@ -78,6 +79,7 @@ class ChangeTracker(Protocol):
         *,
         continues: bool,
         is_cancelled: Callable[[], bool] | None = None,
+        filter_variables: FilterVariables = dict,
     ) -> Baseline | None:
         """Record a baseline, or return None outside a git repository. Never raises.
 

@@ -21,7 +21,7 @@ from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.repositories.repository import GitRepository
 from oah.core.model.sessions.session import Session
 from oah.ports.homes import PreparedHome
-from oah.ports.repositories import Credential, Progress, StoredHistory
+from oah.ports.repositories import Credential, FilterVariables, Progress, StoredHistory
 
 _IDENTITY = re.compile(r"GIT_(AUTHOR|COMMITTER)_(NAME|EMAIL)|EMAIL")
 
@@ -50,6 +50,7 @@ class GitCheckouts:
         env: Mapping[str, str] | None = None,
         history: StoredHistory | None = None,
         reads: Sequence[GitRepository] = (),
+        filter_variables: FilterVariables = dict,
     ) -> tuple[GitClone, GitRemote]:
         """Configure git in the session's home, and return the session's clone and its remote.
 
@@ -60,7 +61,8 @@ class GitCheckouts:
         write_url_rules(home, format_url_rules(reads, _find_tmp(place), own_url=repository.url), self.user)
         configure_home(home, read_user_config(self.search_path), self.user)
         remote = self._connect(session, repository, credential, progress, top=top, home=home, env=env, history=history)
-        return remote.clone, remote
+        clone = replace(remote.clone, filter_variables=filter_variables)
+        return clone, replace(remote, clone=clone)
 
     def open_support(
         self, session: Session, place: PreparedHome, progress: Progress

@@ -52,11 +52,13 @@ def shell_prelude(*settings: str) -> str:
     """Return the shell code that precedes OAH's git scripts.
 
     It defines `g`, which runs git with the given `NAME=VALUE` settings. It also defines variables for OAH's refs, and
-    the shared functions from `scripts/`.
+    the shared functions from `scripts/`. If `OAH_FILTER_PATH` is set, git's filters get it as their `PATH`.
     """
     own = ("core.splitIndex=false", "core.safecrlf=false", "gc.auto=0", *settings)
-    git = shlex.join((*GIT, *(word for setting in own for word in ("-c", setting))))
-    return f'g() {{ {git} "$@"; }}\n{_read_functions()}\n'
+    options = shlex.join((*GIT[1:], *(word for setting in own for word in ("-c", setting))))
+    plain = f'g() {{ git {options} "$@"; }}'
+    with_path = f'OAH_GIT=$(command -v git); g() {{ PATH=$OAH_FILTER_PATH "$OAH_GIT" {options} "$@"; }}'
+    return f'if [ -z "${{OAH_FILTER_PATH:-}}" ]; then {plain}; else {with_path}; fi\n{_read_functions()}\n'
 
 
 @functools.cache

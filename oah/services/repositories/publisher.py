@@ -21,7 +21,7 @@ from oah.core.parsing.forge_text import CUT_NOTE, defuse, defuse_title, visible_
 from oah.core.policy.repositories import publishing as policy
 from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated, protect
 from oah.core.policy.repositories.change_texts import Text, choose_text, enclose
-from oah.core.policy.repositories.filters import check_missing_filters
+from oah.core.policy.repositories.filters import check_filters
 from oah.core.policy.repositories.sensitive_files import add_to_status
 from oah.errors import AgentError
 from oah.ports.repositories import (
@@ -204,7 +204,7 @@ class Publisher:
             self._files.save(head)
         with self._remote.prepare_push(head, base=self._state.base_commit, replaces=branches.remote) as push:
             # A held push shows its patch on the forge, so plain text must be refused before that.
-            warnings = check_missing_filters(push.list_missing_filters()) if head != branches.remote else []
+            warnings = check_filters(push.try_filters()) if head != branches.remote else []
             self._sensitive.inspect(branches, self._repository, push=push, record=self._record, tools=self._tools)
             if head != branches.remote:
                 self._send(push, branches)

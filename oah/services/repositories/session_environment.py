@@ -13,6 +13,7 @@ from oah.core.model.repositories.environment_file import FILE_NAME, MAX_FILE_BYT
 from oah.core.model.repositories.repository import FileCopy, GitRepository
 from oah.core.policy.repositories import commands
 from oah.core.policy.repositories import variables as policy
+from oah.core.policy.repositories.filters import select_filter_variables
 from oah.core.policy.repositories.repository_environment import (
     RepositoryEnvironment,
     choose_file_ref,
@@ -151,6 +152,10 @@ class SessionEnvironment:
             for name, template in self._drop_forbidden(self._read_exports()).items():
                 values |= policy.expand({name: template}, known)
         return values
+
+    def list_filter_variables(self) -> dict[str, str]:
+        """Return the check's variables for the git filters that OAH's own git commands run."""
+        return select_filter_variables(self._list_known_variables() | self.list_variables())
 
     def prepare_command(self, step: str, command: str, directory: str | None) -> str:
         """Return the script of a setup, a check or the hooks, with the repository's variables."""

@@ -126,12 +126,20 @@ class Repositories:
         session = replace(session, checkout=continue_checkout(read_mark(session), checkout))
         history = partial(files.copy_history, repository.url)
         definitions = read_stored_definitions(control.store.repositories, session.workspace_id, repository)
+        workflow: RepositoryWorkflow | None = None
         clone, remote = adapters.checkouts.open(
-            session, files.home, repository, tools.credential, tools, access.env, history, definitions.reads
+            session,
+            files.home,
+            repository,
+            tools.credential,
+            tools,
+            access.env,
+            history,
+            definitions.reads,
+            # The variables depend on the clone's own files, so they are read for each git command.
+            filter_variables=lambda: workflow.environment.list_filter_variables() if workflow else {},
         )
         shell, mirrors = adapters.checkouts.open_support(session, files.home, tools)
-        if (files.home.restored or files.home.cwd_is_older) and clone.exists():
-            clone.refresh_index()
         workflow = RepositoryWorkflow(
             session,
             run.id,
@@ -149,6 +157,8 @@ class Repositories:
             ),
             change=_guard_change(session, repository, clone, remote, tools),
         )
+        if (files.home.restored or files.home.cwd_is_older) and clone.exists():
+            clone.refresh_index()
         project = AttemptProject(
             definitions, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
         )

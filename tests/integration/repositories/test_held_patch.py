@@ -21,7 +21,15 @@ def test_patch_that_is_cut_or_lacks_a_file_is_incomplete(tmp_path):
         search_path=os.environ["PATH"],
         stall=timedelta(minutes=2),
     )
-    push = PendingPush(git=git, repository=clone / ".git", commit="HEAD", start="", base_head=None, replaces=None)
+    push = PendingPush(
+        git=git,
+        repository=clone / ".git",
+        server=clone / ".git",
+        commit="HEAD",
+        start="",
+        base_head=None,
+        replaces=None,
+    )
     whole, _ = push.format_patch(paths[:1], limit=10**6)
     assert push.format_patch(paths[:1], limit=len(whole)) == (whole, True)
     assert push.format_patch(paths[:1], limit=len(whole) - 1) == (whole[:-1], False)

@@ -48,6 +48,13 @@ class Server:
         """Return the paths that a pull request from the branch shows."""
         return set(git(self.path, "diff", "--name-only", "--no-renames", f"main...{BRANCH}").split())
 
+    def read_objects(self):
+        """Return the content of every object, also of those that no branch has."""
+        return subprocess.check_output(["git", "-C", self.path, "cat-file", "--batch-all-objects", "--batch"])
+
+    def has_text(self, text):
+        return text.encode() in self.read_objects()
+
     def subjects(self):
         return git(self.path, "log", "--reverse", "--format=%s", f"main..{BRANCH}").splitlines()
 

@@ -200,3 +200,28 @@ list_missing() {
   trap 'rm -f .git/oah-index' EXIT
   g read-tree "$1" && g ls-files -dz
 }
+
+# Run git's conversions with the filter $1 for the file $2 and its blob $3. Print a line with the fields of a
+# `FilterTrial`, where a dash stands for a failure. The line is empty if the clone lacks that filter.
+# The file .git/oah-attributes names the filter for a path whose rule a later commit has removed.
+try_filter() {
+  name=$1 path=$2 blob=$3
+  has() { [ -n "$(g config "filter.$name.$1")" ]; }
+  with() { g -c core.attributesFile=.git/oah-attributes -c "filter.$name.required=true" "$@" 2>/dev/null; }
+  without() { g -c "filter.$name.clean=" -c "filter.$name.process=" -c "filter.$name.required=false" "$@" 2>/dev/null; }
+  trap 'rm -f .git/oah-attributes .git/oah-content' EXIT
+  printf '* filter=%s\n' "$name" > .git/oah-attributes
+  applied=$(with check-attr -z filter -- "$path" | sed -zn 3p | tr -d '\0')
+  [ "$applied" = "$name" ] && { has clean || has process; } || { echo; return; }
+  can_decode=- decoded=-
+  if has smudge || has process; then
+    can_decode=yes
+    with cat-file --filters --path="$path" "$blob" > .git/oah-content &&
+      decoded=$(without hash-object --path="$path" .git/oah-content)
+  fi
+  g cat-file blob "$blob" > .git/oah-content || exit
+  encoded=$(with hash-object --path="$path" .git/oah-content) || encoded=-
+  file=$(without hash-object -- "$path") || file=-
+  encoded_file=$(with hash-object -- "$path") || encoded_file=-
+  echo "$can_decode $decoded $encoded $file $encoded_file"
+}

@@ -1,0 +1,41 @@
+"""The content that a push would add to the git server."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FilteredBlob:
+    """A version of a file that the server lacks, and for whose path `.gitattributes` names a filter.
+
+    Attributes:
+        id: The blob's object ID.
+        commit: The oldest unpushed commit that has it.
+        is_final: Whether the pushed commit has it, and not only that commit's history.
+    """
+
+    path: str
+    id: str
+    filter: str
+    commit: str
+    is_final: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FilterTrial:
+    """The results of running a blob's filter in the session's clone. Each is an object ID, or None after a failure.
+
+    Attributes:
+        can_decode: Whether the filter has a command for checkouts.
+        decoded: The blob as a checkout would write it.
+        encoded: The blob after it has passed through the filter as a new file would.
+        file: The working file, without the filter.
+        encoded_file: The working file, through the filter.
+    """
+
+    can_decode: bool
+    decoded: str | None
+    encoded: str | None
+    file: str | None
+    encoded_file: str | None

@@ -1,0 +1,83 @@
+"""Push only the output of a repository's git filters, and never refuse content that the server has."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.support.mocks.git_server import BRANCH
+from tests.support.samples.git_repos import git
+
+pytestmark = pytest.mark.expensive
+
+COMMIT = "git add -A; git commit -qm"
+RULES = {"secrets/.gitattributes": b"*.key filter=crypt\n", "app": b"1\n"}
+# Like sops, this gives another result each time. Like git-crypt, it checks out plain text as it is.
+CLEAN = """test -n "$KEY" || exit 1; echo "cipher $$"; base64"""
+SMUDGE = """read -r line; case $line in "cipher "*) base64 -d;; *) echo "$line"; cat;; esac"""
+LOCK = f"git config filter.crypt.clean '{CLEAN}'"
+UNLOCK = f"{LOCK}; git config filter.crypt.smudge '{SMUDGE}'"
+KEY = {"KEY": "dummy"}
+
+
+def test_plain_text_that_was_committed_before_the_unlock_is_refused_until_the_hint_is_followed(published):
+    session = published(RULES, env=KEY)
+    assert (
+        session.run(f"echo hunter2 > secrets/a.key; touch -d yesterday secrets/a.key; {COMMIT} Add").code
+        == "publish_contains_secret"
+    )
+    session.repository = replace(session.repository, setup=UNLOCK)
+    refused = session.run(None)
+    assert (refused.code, session.server.head()) == ("publish_contains_secret", None)
+    assert session.run(refused.remedy).error is None
+    assert (session.server.changes(), session.server.has_text("hunter2")) == ({"secrets/a.key"}, False)
+
+
+@pytest.mark.parametrize("setup", [UNLOCK, LOCK], ids=["two-way", "one-way"])
+def test_filter_gets_the_sessions_variables(published, setup):
+    session = published(RULES, env=KEY, setup=setup)
+    result = session.run("echo hunter2 > secrets/a.key")
+    assert (result.error, session.server.has_text("hunter2")) == (None, False)
+    assert git(session.server.path, "show", f"{BRANCH}:secrets/a.key").startswith("cipher ")
+
+
+def test_each_encrypted_version_in_the_history_is_accepted(published):
+    session = published(RULES, env=KEY, setup=UNLOCK)
+    result = session.run(f"echo hunter1 > secrets/a.key; {COMMIT} One; echo hunter2 > secrets/a.key; : > secrets/b.key")
+    assert (result.error, session.server.has_text("hunter")) == (None, False)
+
+
+def test_failing_filter_stops_the_push(published):
+    session = published(RULES, setup=f"{UNLOCK}; git config filter.strip.clean false")
+    assert "`crypt` fails" in session.run("echo hunter2 > secrets/a.key").error
+    result = session.run("rm secrets/a.key; echo 'x.nb filter=strip' > .gitattributes; echo OUT > x.nb")
+    assert (result.code, "`x.nb`" in result.error, session.server.head()) == ("hook_failed", True, None)
+
+
+def test_filter_on_the_setups_path_applies_to_the_diff_and_the_commit(open_site):
+    site = open_site({".gitattributes": b"*.nb filter=strip\n"})
+    install = "mkdir ~/bin; printf '#!/bin/sh\\ngrep -v OUT' > ~/bin/strip-nb; chmod +x ~/bin/strip-nb"
+    setup = f"{install}; export PATH=~/bin:$PATH; git config filter.strip.clean strip-nb"
+    site.open_session(repository=site.repository(setup=setup, setup_exports=True))
+    site.agent.will("printf 'code\\nOUT\\n' > x.nb")
+    assert site.run(publish={"title": "Mine"})["warnings"] == []
+    assert git(site.server.path, "show", f"{BRANCH}:x.nb") == "code\n"
+    assert site.client.session_diff(site.session).endswith(b"@@\n+code\n")
+
+
+def test_plain_text_in_the_history_is_refused_after_its_rule_was_deleted(published):
+    session = published(RULES)
+    result = session.run(f"echo hunter2 > secrets/a.key; {COMMIT} Add; git rm -rq secrets")
+    assert (result.code, session.server.head()) == ("publish_contains_secret", None)
+
+
+def test_ciphertext_that_the_server_has_is_never_refused(published):
+    session = published(RULES)
+    session.server.on("main", "echo cipher 1 > secrets/old.key")
+    session.server.on("main", "echo cipher 2 > secrets/old.key")
+    session.run("git revert --no-edit HEAD")
+    assert session.server.changes() == {"secrets/old.key"}
+    session.server.on(BRANCH, "echo cipher 3 > secrets/new.key")
+    session.server.on("main", "echo 2 > app")
+    assert session.run("git rebase -q origin/main").error is None
+    assert session.server.subjects()[-1] == "By a person"
+    assert git(session.server.path, "show", f"{BRANCH}:app") == "2\n"
