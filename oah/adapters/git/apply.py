@@ -19,7 +19,7 @@ from oah.adapters.git.legacy_applies import read_command_records
 from oah.adapters.git.trees import SUBMODULE, Merged, Shell, Trees, list_names
 from oah.adapters.git.versions import Version, Versions
 from oah.adapters.git.working_files import WorkingFiles, WriteFailed, describe_failure, recover
-from oah.core.model.sessions.applies import WHOLE, Change, Outcome, Step, order_steps
+from oah.core.model.sessions.applies import WHOLE, ApplyRecord, ApplyReport, SessionPatch, order_steps
 from oah.core.model.sessions.delegation import LEAD
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.core.policy.delegation.merges import list_undone, name_marker
@@ -29,7 +29,7 @@ from oah.files import journal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
+class ApplyRequest:
     """A session's current files, and how to merge them.
 
     Attributes:
@@ -42,15 +42,15 @@ class Request:
     """
 
     session_id: str
-    changes: Mapping[str, Change]
+    changes: Mapping[str, SessionPatch]
     series: str = WHOLE
     labels: tuple[str, str] = ("ours", "theirs")
     forbids: Callable[[str], bool] = lambda _: False
     from_base: bool = False
-    legacy: Sequence[Step] = ()
+    legacy: Sequence[ApplyRecord] = ()
 
 
-class Checkout:
+class ApplyTarget:
     """A working tree into which sessions' changes are merged. Methods raise OahError or OSError.
 
     The constructor first rolls back an apply that was killed.
@@ -76,21 +76,21 @@ class Checkout:
         legacy = self.trees.shell.operate(journal.read_files, self._records, [f"{session_id}.json"])
         return bool(legacy or self.read_steps(session_id))
 
-    def read_steps(self, session_id: str) -> list[Step]:
+    def read_steps(self, session_id: str) -> list[ApplyRecord]:
         """Return the records of a session's applies, without those of earlier releases."""
         return self._read_journal(session_id)[0]
 
-    def plan(self, request: Request) -> Plan:
+    def plan(self, request: ApplyRequest) -> MergePlan:
         """Compare a session's files and its earlier applies with the checkout, without changing anything."""
         steps, name = self._read_journal(request.session_id)
         legacy = [
             *request.legacy,
             *read_command_records(self.trees, self._records, request.session_id, request.changes),
         ]
-        blank = Step(name=name, changes={}, seen=[each.name for each in legacy])
-        return Plan(self.trees, request, order_steps(steps, legacy), blank)
+        blank = ApplyRecord(name=name, changes={}, seen=[each.name for each in legacy])
+        return MergePlan(self.trees, request, order_steps(steps, legacy), blank)
 
-    def apply(self, request: Request) -> Outcome:
+    def apply(self, request: ApplyRequest) -> ApplyReport:
         """Merge a change into the files, completely or not at all.
 
         Raises Conflict, whose message says in which state the files are.
@@ -105,7 +105,7 @@ class Checkout:
             plan.files.write(plan.result.tree, self._journal, step.name, step.encode())
         return replace(outcome, filtered=filtered, copies=f"{self._journal}/{step.name}/{journal.COPIES}")
 
-    def revert(self, run_id: str, patch: bytes) -> Outcome:
+    def revert(self, run_id: str, patch: bytes) -> ApplyReport:
         """Take a run's patch out of the files, completely or not at all. `undo` brings it back.
 
         Raises Conflict, whose message says in which state the files are.
@@ -116,7 +116,7 @@ class Checkout:
             tree = self.trees.unpatch(files.tree, parts)
             withheld = files.list_unwritable(tree)
             tree = files.omit(tree, withheld)
-            outcome = Outcome(files=self.trees.list_edits(files.tree, tree), filtered=files.list_filtered(tree))
+            outcome = ApplyReport(files=self.trees.list_edits(files.tree, tree), filtered=files.list_filtered(tree))
             name = self._read_journal(run_id)[1]
             files.write(tree, self._journal, name, run_id.encode())
         return replace(outcome, withheld=sorted(withheld), copies=f"{self._journal}/{name}/{journal.COPIES}")
@@ -141,9 +141,9 @@ class Checkout:
             raise Conflict(f"these files have changed since the apply: {', '.join(edited)}", hint=hint)
         return name.partition("-")[2], paths
 
-    def _read_journal(self, session_id: str) -> tuple[list[Step], str]:
+    def _read_journal(self, session_id: str) -> tuple[list[ApplyRecord], str]:
         notes, name = self.trees.shell.operate(journal.read_notes, self._journal, session_id)
-        return list(filter(None, (Step.decode(*each) for each in notes.items()))), name
+        return list(filter(None, (ApplyRecord.decode(*each) for each in notes.items()))), name
 
 
 @contextmanager
@@ -160,7 +160,7 @@ def _explain_refusal() -> Iterator[None]:
         raise Conflict(f"the change does not apply, and no file was changed: {error}") from error
 
 
-class Plan:
+class MergePlan:
     """The merge of one request. Each part is computed when it is first needed.
 
     Attributes:
@@ -169,7 +169,7 @@ class Plan:
         dropped: The later ones, of which the checkout has nothing left.
     """
 
-    def __init__(self, trees: Trees, request: Request, steps: Sequence[Step], blank: Step) -> None:
+    def __init__(self, trees: Trees, request: ApplyRequest, steps: Sequence[ApplyRecord], blank: ApplyRecord) -> None:
         self._trees = trees
         self._request = request
         self._blank = blank
@@ -184,7 +184,7 @@ class Plan:
         self.kept, self.dropped = own[:count], own[count:]
 
     @property
-    def applied(self) -> Change | None:
+    def applied(self) -> SessionPatch | None:
         """The last version that counts as applied."""
         return self.kept[-1].changes[self._request.series] if self.kept else None
 
@@ -203,13 +203,13 @@ class Plan:
         """The files after the merge, without the withheld changes."""
         return Merged(self.files.omit(self._merged.tree, self._unwritten), self._merged.conflicts - self._unwritten)
 
-    def describe(self) -> Outcome:
+    def describe(self) -> ApplyReport:
         """Return what the merge does to the files."""
         result, request = self.result, self._request
         changed = self._trees.compare(self.files.tree, result.tree)
         is_repeat = self.applied is not None and self.applied.digest == self._change.digest
         conflicts = self._conflicts
-        return Outcome(
+        return ApplyReport(
             files=self._trees.list_edits(self.files.tree, result.tree),
             conflicts=conflicts,
             unmarked=sorted(result.conflicts.difference(self._marked)),
@@ -220,7 +220,7 @@ class Plan:
             is_repeat=is_repeat and not (changed or result.conflicts or self.dropped),
         )
 
-    def record(self) -> Step:
+    def record(self) -> ApplyRecord:
         """Return the record that the checkout has after the merge."""
         changed = self._trees.compare(self.files.tree, self.result.tree)
         sides = {path: (self.files.get_entry(path),) * 2 for path in self.result.conflicts} | changed
@@ -264,10 +264,10 @@ class Plan:
 
     # The earlier applies
 
-    def _build(self, step: Step) -> Version:
+    def _build(self, step: ApplyRecord) -> Version:
         return self._versions.build(step.changes[self._request.series])
 
-    def _read_files(self, steps: Sequence[Step]) -> None:
+    def _read_files(self, steps: Sequence[ApplyRecord]) -> None:
         versions = [self._versions.build(self._change), *map(self._build, steps[-1:])]
         changes = [self._trees.compare(each.base, each.tree) for each in versions]
         self.files.read(
@@ -284,7 +284,7 @@ class Plan:
     def _find_name(self, path: str) -> str:
         return remains.find_name(self.files, path)
 
-    def _has_remains(self, steps: Sequence[Step], count: int) -> bool:
+    def _has_remains(self, steps: Sequence[ApplyRecord], count: int) -> bool:
         """Return whether the checkout has anything left of the steps after the first `count`."""
 
         def find_traces() -> remains.Traces:

@@ -20,7 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.git.apply import Checkout, Plan, Request
+from oah.adapters.git.apply import ApplyRequest, ApplyTarget, MergePlan
 from oah.adapters.git.child_checkout import ChildCheckout
 from oah.adapters.git.diffs import GitChanges, find_top
 from oah.adapters.git.legacy_applies import decode_lead_record, encode_lead_record
@@ -30,7 +30,7 @@ from oah.adapters.homes.layout import resolve_path
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.applies import WHOLE, Change, Step, order_steps
+from oah.core.model.sessions.applies import WHOLE, ApplyRecord, SessionPatch, order_steps
 from oah.core.model.sessions.delegation import LEAD, Child, Delivery, GitActivity, Merge, SharedFiles, SparsePatterns
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import shared_files_key
@@ -142,7 +142,7 @@ class GitExchange:
             return None
         top, directory = self.locate()
         with self._open() as staging:
-            checkout = Checkout(staging.isolate()) if children else None  # This rolls back an interrupted apply.
+            checkout = ApplyTarget(staging.isolate()) if children else None  # This rolls back an interrupted apply.
             files = SharedFiles(
                 tree=staging.stage(), blob="", directory=directory, merge_bases={}, reworked={}, reverted={}
             )
@@ -199,7 +199,7 @@ class GitExchange:
     def apply(self, child: Child, forbids: Callable[[str], bool], *, from_base: bool = False) -> Merge:
         """See `FileExchange`."""
         with self._open() as staging:
-            checkout = Checkout(staging.isolate())
+            checkout = ApplyTarget(staging.isolate())
             request = self._build_request(checkout, child, from_base=from_base)
             # The child has edited these files without their filter, for example as ciphertext.
             paths = join_paths(list_names(split_patch(request.changes[request.series].patch)))
@@ -216,7 +216,7 @@ class GitExchange:
         if not (changed and find_top(self._session, self._place)):
             return {}
         with self._open() as staging:
-            checkout = Checkout(staging.isolate())
+            checkout = ApplyTarget(staging.isolate())
             if inspects:
                 applied = {child.session.id: plan.applied for child, plan in self._plan_all(checkout, changed)}
             else:
@@ -237,13 +237,13 @@ class GitExchange:
         with suppress(FileNotFoundError):
             self._locate_copy(child).remove()
 
-    def _find_recorded(self, checkout: Checkout, child: Child) -> Change | None:
+    def _find_recorded(self, checkout: ApplyTarget, child: Child) -> SessionPatch | None:
         series = workplace.name_series(child)
         steps = checkout.read_steps(child.session.id)
         ordered = order_steps(steps, self._read_legacy(child, has_journal=bool(steps)))
         return next((each.changes[series] for each in reversed(ordered) if series in each.changes), None)
 
-    def _plan_all(self, checkout: Checkout, children: Sequence[Child]) -> Iterator[tuple[Child, Plan]]:
+    def _plan_all(self, checkout: ApplyTarget, children: Sequence[Child]) -> Iterator[tuple[Child, MergePlan]]:
         """Yield each child that may have been applied with its merge, unless retention has removed its files."""
         for child in children:
             base = workplace.find_base(child)
@@ -253,15 +253,15 @@ class GitExchange:
             if may_be_applied and None not in map(self._config.blobs.size, blobs):
                 yield child, checkout.plan(self._build_request(checkout, child))
 
-    def _build_request(self, checkout: Checkout, child: Child, *, from_base: bool = False) -> Request:
+    def _build_request(self, checkout: ApplyTarget, child: Child, *, from_base: bool = False) -> ApplyRequest:
         later = workplace.name_series(child)
         series = WHOLE if from_base else later
         changes = {series: self._load_change(checkout, child, is_whole=series != later)}
         for other, summary in ((WHOLE, child.whole_change), (later, child.change)):
             patch = self._config.blobs.get(summary.blob) if other not in changes and summary and summary.blob else None
             if summary is not None and patch is not None:
-                changes[other] = Change(patch=patch, digest=summary.digest or "", base=summary.base)
-        return Request(
+                changes[other] = SessionPatch(patch=patch, digest=summary.digest or "", base=summary.base)
+        return ApplyRequest(
             session_id=child.session.id,
             changes=changes,
             series=series,
@@ -270,7 +270,7 @@ class GitExchange:
             legacy=self._read_legacy(child, has_journal=bool(checkout.read_steps(child.session.id))),
         )
 
-    def _load_change(self, checkout: Checkout, child: Child, *, is_whole: bool) -> Change:
+    def _load_change(self, checkout: ApplyTarget, child: Child, *, is_whole: bool) -> SessionPatch:
         """Return a child's change, after copying the lead's files from which it starts into the private objects."""
         summary = (child.whole_change if is_whole else child.change) or DiffSummary()
         if (base := workplace.find_base(child, of_whole_change=is_whole)) is not None:
@@ -278,9 +278,11 @@ class GitExchange:
         elif summary.base not in (None, checkout.trees.empty):
             raise OahError(f"the files from which {child.name} started are unknown; delegate to it again")
         patch = read_blob(self._config.blobs, summary.blob) if summary.blob else b""
-        return Change(patch=patch, digest=summary.digest or "", base=base["tree"] if base else checkout.trees.empty)
+        return SessionPatch(
+            patch=patch, digest=summary.digest or "", base=base["tree"] if base else checkout.trees.empty
+        )
 
-    def _read_legacy(self, child: Child, *, has_journal: bool) -> list[Step]:
+    def _read_legacy(self, child: Child, *, has_journal: bool) -> list[ApplyRecord]:
         """Return the record in the lead's home, unless it is only a copy of the journal's."""
         record, patch = self._read_copy(child.session.id)
         if not record or (has_journal and record.get("is_copy")):

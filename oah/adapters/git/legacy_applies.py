@@ -21,7 +21,7 @@ from typing import Any
 
 from oah.adapters.git.trees import Trees
 from oah.core.model.runs.report import DiffSummary
-from oah.core.model.sessions.applies import WHOLE, Change, Outcome, Step, read_entries
+from oah.core.model.sessions.applies import WHOLE, ApplyRecord, ApplyReport, SessionPatch, read_entries
 from oah.core.model.sessions.delegation import Child
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.core.policy.delegation.workplace import find_base, is_base, name_series
@@ -30,7 +30,9 @@ from oah.files import journal
 _FILE_MODE = "100644"
 
 
-def read_command_records(trees: Trees, directory: str, session_id: str, changes: Mapping[str, Change]) -> list[Step]:
+def read_command_records(
+    trees: Trees, directory: str, session_id: str, changes: Mapping[str, SessionPatch]
+) -> list[ApplyRecord]:
     """Convert a session's records into steps. `changes` has the session's newest change in each series."""
     stems = {series: session_id + "-unapplied" * (series != WHOLE) for series in changes}
     names = [f"{stem}.{end}" for stem in stems.values() for end in ("patch", "json", "sources")]
@@ -47,12 +49,12 @@ def read_command_records(trees: Trees, directory: str, session_id: str, changes:
         else:
             current = {each.path: each for each in split_patch(changes[series].patch)}
             results = _read_results(files, stem, current, parts)
-            applied = {series: Change(patch=b"".join(_rebuild(trees, results, current, parts)))}
-        steps.append(Step(name=name, changes=applied, before=_read_before(trees, parts)))
+            applied = {series: SessionPatch(patch=b"".join(_rebuild(trees, results, current, parts)))}
+        steps.append(ApplyRecord(name=name, changes=applied, before=_read_before(trees, parts)))
     return steps
 
 
-def encode_lead_record(child: Child, outcome: Outcome) -> bytes:
+def encode_lead_record(child: Child, outcome: ApplyReport) -> bytes:
     """Return the record of an apply in the format of release 0.9.0."""
     change = child.change or DiffSummary()
     missing = "000000 " + "0" * len(change.base or "")
@@ -71,7 +73,7 @@ def encode_lead_record(child: Child, outcome: Outcome) -> bytes:
     return json.dumps(record).encode() + b"\n"
 
 
-def decode_lead_record(child: Child, record: Mapping[str, Any], patch: bytes) -> list[Step]:
+def decode_lead_record(child: Child, record: Mapping[str, Any], patch: bytes) -> list[ApplyRecord]:
     """Return the step for a lead's record with its patch, unless a later task has started from newer files."""
     digest = record.get("part", record.get("digest"))
     # The lead can edit its record, and must not read another blob through it.
@@ -86,8 +88,8 @@ def decode_lead_record(child: Child, record: Mapping[str, Any], patch: bytes) ->
         return []
     base = find_base(child)
     applied = b"".join(each.text for each in split_patch(patch) if each.path not in withheld)
-    changes = {series: Change(patch=applied, digest=str(digest), base=base["tree"] if base else None)}
-    return [Step(name=str(digest), changes=changes, before=before, conflicts=conflicts)]
+    changes = {series: SessionPatch(patch=applied, digest=str(digest), base=base["tree"] if base else None)}
+    return [ApplyRecord(name=str(digest), changes=changes, before=before, conflicts=conflicts)]
 
 
 def _read_results(

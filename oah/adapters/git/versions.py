@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from oah.adapters.git.trees import SUBMODULE, Trees, list_names
 from oah.adapters.git.working_files import WorkingFiles
-from oah.core.model.sessions.applies import Change
+from oah.core.model.sessions.applies import SessionPatch
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import Conflict, OahError
 
@@ -33,7 +33,9 @@ class Versions:
         base: The tree from which the newest change starts.
     """
 
-    def __init__(self, trees: Trees, newest: Change, earlier: Sequence[Change], before: Mapping[str, str]) -> None:
+    def __init__(
+        self, trees: Trees, newest: SessionPatch, earlier: Sequence[SessionPatch], before: Mapping[str, str]
+    ) -> None:
         """`before` has the entries that the checkout's files had before the earlier changes."""
         self._trees = trees
         self._newest = newest
@@ -45,7 +47,7 @@ class Versions:
         self._built: dict[tuple[str | None, bytes], Version] = {}
         self.base = self._bases.get(newest.base or "") or self._guess_base(changes, before)
 
-    def build(self, change: Change, keeps: Callable[[FilePatch], bool] = lambda _: True) -> Version:
+    def build(self, change: SessionPatch, keeps: Callable[[FilePatch], bool] = lambda _: True) -> Version:
         """Return a change's version, with only the files that `keeps` accepts. Raises Conflict."""
         parts = [each for each in split_patch(change.patch) if keeps(each)]
         key = (change.base, b"".join(each.text for each in parts))
@@ -58,7 +60,7 @@ class Versions:
         return self._built[key]
 
     def find_merge_bases(
-        self, newest: Version, applied: tuple[Change, Version] | None, conflicts: Collection[str]
+        self, newest: Version, applied: tuple[SessionPatch, Version] | None, conflicts: Collection[str]
     ) -> list[str]:
         """Return the bases that `git merge` would use if each version were a commit, and the checkout had merged one.
 
@@ -74,7 +76,7 @@ class Versions:
         theirs = self._trees.commit(newest.tree, [*self._list_parents(self._newest), *shared])
         return self._trees.find_merge_bases(theirs, [*filter(None, [self._commits.get("HEAD")]), *shared])
 
-    def find_origin(self, change: Change, earlier: Change | None) -> str:
+    def find_origin(self, change: SessionPatch, earlier: SessionPatch | None) -> str:
         """Return the files that a change has in common with the checkout, if only an earlier change was applied.
 
         These are the files of that change or else of the base, plus the commits that both sides have got since.
@@ -108,15 +110,15 @@ class Versions:
             applied, {path: (whole if path in merged.conflicts else won).get(path, "") for path in edited}
         )
 
-    def _list_parents(self, change: Change) -> list[str]:
+    def _list_parents(self, change: SessionPatch) -> list[str]:
         names = (change.head, change.base) if change.base in self._commits else ()
         return [self._commits[name] for name in names if name in self._commits]
 
-    def _find_base(self, change: Change, parts: Sequence[FilePatch]) -> str:
+    def _find_base(self, change: SessionPatch, parts: Sequence[FilePatch]) -> str:
         is_exact = change.base in self._bases and self._newest.base in self._bases
         return self._bases[change.base or ""] if is_exact else self._restore_sources(self.base, parts)
 
-    def _guess_base(self, changes: Sequence[Change], before: Mapping[str, str]) -> str:
+    def _guess_base(self, changes: Sequence[SessionPatch], before: Mapping[str, str]) -> str:
         patches = [split_patch(each.patch) for each in changes]
         known = [self._bases[each.base] for each in changes if each.base in self._bases]
         tree = known[-1] if known else self._read_originals([each for parts in patches for each in parts], before)

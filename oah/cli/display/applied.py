@@ -10,10 +10,10 @@ import click
 from oah.cli.display.output import format_cell
 from oah.cli.display.patch_output import list_files
 from oah.cli.errors import print_warning
-from oah.core.model.sessions.applies import Outcome
+from oah.core.model.sessions.applies import ApplyReport
 
 
-def report_outcome(outcome: Outcome, session: str, directory: str | None) -> None:
+def report_outcome(outcome: ApplyReport, session: str, directory: str | None) -> None:
     """List the changed files, and warn of everything that did not arrive. `directory` is the session's."""
     list_files(outcome.files, err=False)
     for path in outcome.withheld:
@@ -24,7 +24,7 @@ def report_outcome(outcome: Outcome, session: str, directory: str | None) -> Non
         print_warning(format_cell(click.format_filename(warning)))
 
 
-def _list_warnings(outcome: Outcome, session: str, directory: str | None) -> Iterable[str]:
+def _list_warnings(outcome: ApplyReport, session: str, directory: str | None) -> Iterable[str]:
     for path, commit in outcome.submodules.items():
         yield _advise_on_submodule(path, commit, directory)
     inside = tuple(f"{path}/" for path in outcome.submodules)

@@ -16,22 +16,22 @@ from oah.adapters.git.command import describe_exit, shell_prelude
 from oah.errors import Conflict, InvalidRequest
 
 if TYPE_CHECKING:
-    from oah.adapters.git.apply import Checkout
+    from oah.adapters.git.apply import ApplyTarget
 
 T = TypeVar("T")
 
 
 @contextmanager
-def open_checkout(directory: Path) -> Iterator[Checkout]:
+def open_checkout(directory: Path) -> Iterator[ApplyTarget]:
     """Yield the working tree around `directory`, for merging sessions' changes. Raises InvalidRequest or Conflict."""
-    from oah.adapters.git.apply import Checkout
+    from oah.adapters.git.apply import ApplyTarget
 
     located = run_git(directory, "rev-parse", "--show-toplevel")
     if located.returncode:
         raise InvalidRequest(f"{directory} is not in a git repository", hint="change to your checkout first")
     with tempfile.TemporaryDirectory(prefix="oah-apply-") as scratch:
         try:
-            yield Checkout(_LocalShell(os.fsdecode(located.stdout).removesuffix("\n"), f"{scratch}/index"))
+            yield ApplyTarget(_LocalShell(os.fsdecode(located.stdout).removesuffix("\n"), f"{scratch}/index"))
         except OSError as error:
             raise Conflict(f"cannot use the checkout {directory}: {error}") from error
 

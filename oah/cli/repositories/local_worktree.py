@@ -12,11 +12,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from oah.adapters.git.apply import Checkout, Request
+from oah.adapters.git.apply import ApplyRequest, ApplyTarget
 from oah.adapters.git.trees import list_names, show_path
 from oah.adapters.git.worktree import BRANCH
 from oah.cli.repositories.local_checkout import open_checkout, run_git
-from oah.core.model.sessions.applies import WHOLE, Change
+from oah.core.model.sessions.applies import WHOLE, SessionPatch
 from oah.core.parsing.patch import split_patch
 from oah.errors import Conflict
 
@@ -65,7 +65,7 @@ class LocalWorktree:
         with open_checkout(self.repository) as checkout:
             return sorted(set(map(show_path, self._find_unapplied(checkout))))
 
-    def _find_unapplied(self, checkout: Checkout) -> Iterator[str]:
+    def _find_unapplied(self, checkout: ApplyTarget) -> Iterator[str]:
         tip = _read(self.repository, "rev-parse", f"refs/heads/{self.branch}") if self._has_branch else None
         if self.directory is not None and self._has_files:
             head = _read(self.directory, "rev-parse", "HEAD")
@@ -95,7 +95,7 @@ class LocalWorktree:
         steps += [f"commit and push the work in {', '.join(nested)}, or move it elsewhere"] * bool(nested)
         return ", and ".join(steps)
 
-    def _compare(self, checkout: Checkout, commit: str, tree: str, *, is_current: bool) -> list[str]:
+    def _compare(self, checkout: ApplyTarget, commit: str, tree: str, *, is_current: bool) -> list[str]:
         """Return the files that an apply of `tree` would bring, from the last ancestor of `commit` on another ref.
 
         If `tree` has the session's current files, that includes the removal of work that was applied earlier.
@@ -106,8 +106,8 @@ class LocalWorktree:
         patch = _read_bytes(self.repository, "diff-tree", "--binary", "--find-renames", base, tree)
         if not patch and run_git(self.repository, "merge-base", "--is-ancestor", commit, "HEAD").returncode:
             return []
-        change = Change(patch=patch, base=base, head=commit)
-        lacking = checkout.plan(Request(session_id=self.session_id, changes={WHOLE: change})).list_lacking()
+        change = SessionPatch(patch=patch, base=base, head=commit)
+        lacking = checkout.plan(ApplyRequest(session_id=self.session_id, changes={WHOLE: change})).list_lacking()
         return lacking if is_current else sorted(list_names(split_patch(patch)).intersection(lacking))
 
     def remove(self) -> None:

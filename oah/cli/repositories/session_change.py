@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, cast
 
-from oah.core.model.sessions.applies import WHOLE, Change
+from oah.core.model.sessions.applies import WHOLE, SessionPatch
 from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ class SessionChange:
         runs: The session's latest runs.
     """
 
-    changes: dict[str, Change]
+    changes: dict[str, SessionPatch]
     series: str
     pack: bytes
     runs: Sequence[documents.Run]
@@ -89,5 +89,5 @@ def _find_summary(runs: Sequence[documents.Run]) -> documents.DiffSummary | None
     return max(finished, key=lambda each: each["ended_at"] or "")["session_diff"] if finished else None
 
 
-def _describe(patch: bytes, base: str | None = None, head: str | None = None) -> Change:
-    return Change(patch=patch, digest=hashlib.sha256(patch).hexdigest() if patch else "", base=base, head=head)
+def _describe(patch: bytes, base: str | None = None, head: str | None = None) -> SessionPatch:
+    return SessionPatch(patch=patch, digest=hashlib.sha256(patch).hexdigest() if patch else "", base=base, head=head)

@@ -2,11 +2,11 @@
 
 import hashlib
 
-from oah.adapters.git.apply import Request
+from oah.adapters.git.apply import ApplyRequest
 from oah.api.schemas.results import diff_document
 from oah.cli.repositories.local_checkout import open_checkout
 from oah.cli.repositories.session_change import fetch_change
-from oah.core.model.sessions.applies import WHOLE, Change
+from oah.core.model.sessions.applies import WHOLE, SessionPatch
 from oah.errors import NotFound
 
 
@@ -34,11 +34,13 @@ def apply_session(server, directory, session_id, *, unapplied=False, **options):
     with open_checkout(directory) as checkout:
         if change.pack:
             checkout.add_objects(change.pack)
-        return checkout.apply(Request(session_id=session_id, changes=change.changes, series=change.series, **options))
+        return checkout.apply(
+            ApplyRequest(session_id=session_id, changes=change.changes, series=change.series, **options)
+        )
 
 
 def apply_patch(patch, directory, session_id):
     """Apply a patch whose base is not recorded, as by an older worker, and return the conflicts."""
-    change = Change(patch=patch, digest=hashlib.sha256(patch).hexdigest())
+    change = SessionPatch(patch=patch, digest=hashlib.sha256(patch).hexdigest())
     with open_checkout(directory) as checkout:
-        return checkout.apply(Request(session_id=session_id, changes={WHOLE: change})).conflicts
+        return checkout.apply(ApplyRequest(session_id=session_id, changes={WHOLE: change})).conflicts

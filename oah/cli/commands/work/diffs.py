@@ -146,7 +146,7 @@ def _undo(session_id: str | None) -> None:
 
 
 def _apply(connection: Connection, name: str, *, announces: bool, unapplied: bool, from_base: bool) -> None:
-    from oah.adapters.git.apply import Request
+    from oah.adapters.git.apply import ApplyRequest
     from oah.cli.display.applied import report_outcome
     from oah.cli.repositories.local_checkout import open_checkout
     from oah.cli.repositories.local_worktree import LocalWorktree
@@ -164,7 +164,7 @@ def _apply(connection: Connection, name: str, *, announces: bool, unapplied: boo
             print_warning(format_cell(checkout.recovery))
         if change.pack:
             checkout.add_objects(change.pack)
-        request = Request(session_id=session_id, changes=change.changes, series=change.series, from_base=from_base)
+        request = ApplyRequest(session_id=session_id, changes=change.changes, series=change.series, from_base=from_base)
         outcome = checkout.apply(request)
     if not (session.get("active_run_id") or session["queued_count"]):
         with suppress(OahError):  # Only the list of sessions depends on it, and a key may be read-only.

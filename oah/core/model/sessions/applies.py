@@ -20,7 +20,7 @@ WHOLE = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Change:
+class SessionPatch:
     """One version of a session's files.
 
     Attributes:
@@ -36,7 +36,7 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Step:
+class ApplyRecord:
     """The record of one apply.
 
     Attributes:
@@ -47,7 +47,7 @@ class Step:
     """
 
     name: str
-    changes: Mapping[str, Change]
+    changes: Mapping[str, SessionPatch]
     before: Mapping[str, str] = field(default_factory=dict)
     after: Mapping[str, str] = field(default_factory=dict)
     conflicts: Sequence[str] = ()
@@ -63,12 +63,12 @@ class Step:
         return json.dumps({**{name: getattr(self, name) for name in _PLAIN_FIELDS}, "changes": changes}).encode()
 
     @classmethod
-    def decode(cls, name: str, stored: bytes) -> Step | None:
+    def decode(cls, name: str, stored: bytes) -> ApplyRecord | None:
         """Deserialize the output of `encode`, ignoring fields from later releases. Returns None if it is damaged."""
         try:
             document = json.loads(stored)
             changes = {
-                series: Change(
+                series: SessionPatch(
                     patch=each["patch"].encode("latin-1"),
                     digest=str(each["digest"]),
                     base=each["base"] and str(each["base"]),
@@ -98,7 +98,7 @@ def read_entries(stored: Mapping[str, object]) -> dict[str, str]:
     return {path: str(entry) * (not str(entry).startswith("0")) for path, entry in stored.items()}
 
 
-def order_steps(steps: Sequence[Step], legacy: Sequence[Step]) -> list[Step]:
+def order_steps(steps: Sequence[ApplyRecord], legacy: Sequence[ApplyRecord]) -> list[ApplyRecord]:
     """Return the steps that still count, oldest first.
 
     `legacy` has the records of earlier releases. One that no step has seen is from a later rollback.
@@ -111,7 +111,7 @@ def order_steps(steps: Sequence[Step], legacy: Sequence[Step]) -> list[Step]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outcome:
+class ApplyReport:
     """What an apply has done to a checkout.
 
     Attributes:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
-from oah.core.model.sessions.applies import Outcome
+from oah.core.model.sessions.applies import ApplyReport
 from oah.core.model.sessions.delegation import Merge
 from oah.core.parsing.patch import FilePatch
 from oah.core.policy.runs.auto_answer import ASK_ALWAYS, AnswerRules, Deny, decide, describe_tool_call
@@ -69,7 +69,7 @@ def name_marker(side: str) -> str:
     return f">>>>>>> {side}"
 
 
-def summarize_merge(outcome: Outcome, *, reverted: Collection[str]) -> Merge:
+def summarize_merge(outcome: ApplyReport, *, reverted: Collection[str]) -> Merge:
     """Return the paths of an apply for a lead. `reverted` has those that it had taken back before the latest task."""
     conflicts = _show(outcome.conflicts)
     files = [each for each in outcome.files if each.path not in conflicts]

@@ -11,7 +11,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Protocol
 
-from oah.core.model.sessions.applies import Step
+from oah.core.model.sessions.applies import ApplyRecord
 
 
 class CheckoutFiles(Protocol):
@@ -38,7 +38,7 @@ class Traces:
     rewritten: AbstractSet[str] = frozenset()
 
 
-def collect_before(steps: Sequence[Step]) -> dict[str, str]:
+def collect_before(steps: Sequence[ApplyRecord]) -> dict[str, str]:
     """Return the entry that each file had before the first of these steps that changed it."""
     return {path: entry for step in reversed(steps) for path, entry in step.before.items()}
 
@@ -48,7 +48,7 @@ def find_name(files: CheckoutFiles, path: str) -> str:
     return files.renames.get(path, path)
 
 
-def has_remains(steps: Sequence[Step], files: CheckoutFiles, find_traces: Callable[[], Traces]) -> bool:
+def has_remains(steps: Sequence[ApplyRecord], files: CheckoutFiles, find_traces: Callable[[], Traces]) -> bool:
     """Return whether a checkout has anything left of some steps.
 
     `find_traces` needs a merge, so it is called only if no file is still as the steps have written it.
@@ -67,7 +67,7 @@ def has_remains(steps: Sequence[Step], files: CheckoutFiles, find_traces: Callab
 
 
 def list_taken_back(
-    steps: Sequence[Step], files: CheckoutFiles, edited: Iterable[str], find_traces: Callable[[], Traces]
+    steps: Sequence[ApplyRecord], files: CheckoutFiles, edited: Iterable[str], find_traces: Callable[[], Traces]
 ) -> list[str]:
     """Return the files that have nothing left of their applied change.
 
@@ -85,20 +85,20 @@ def list_taken_back(
     ]
 
 
-def select_written(steps: Sequence[Step], files: CheckoutFiles, paths: Collection[str]) -> list[str]:
+def select_written(steps: Sequence[ApplyRecord], files: CheckoutFiles, paths: Collection[str]) -> list[str]:
     """Return those files that a step has written, or all of them if no step has recorded its files."""
     if not (written := collect_before(steps)):
         return list(paths)
     return [path for path in paths if path in written or find_name(files, path) in written]
 
 
-def select_reset(steps: Sequence[Step], files: CheckoutFiles, paths: Iterable[str]) -> list[str]:
+def select_reset(steps: Sequence[ApplyRecord], files: CheckoutFiles, paths: Iterable[str]) -> list[str]:
     """Return those files that are exactly as before their latest apply."""
     before = _collect_latest_before(steps)
     return [path for path in paths if _is_unchanged(files, path, before.get(path, ""))]
 
 
-def _collect_latest_before(steps: Sequence[Step]) -> dict[str, str]:
+def _collect_latest_before(steps: Sequence[ApplyRecord]) -> dict[str, str]:
     return collect_before(steps[::-1])
 
 

@@ -4,11 +4,11 @@ import json
 
 import pytest
 
-from oah.core.model.sessions.applies import WHOLE, Change, Step, order_steps, read_entries
+from oah.core.model.sessions.applies import WHOLE, ApplyRecord, SessionPatch, order_steps, read_entries
 
-STEP = Step(
+STEP = ApplyRecord(
     name="000001-ses_1",
-    changes={WHOLE: Change(patch=b"\xff\n", digest="d", base="b", head="h"), "run_2": Change(patch=b"")},
+    changes={WHOLE: SessionPatch(patch=b"\xff\n", digest="d", base="b", head="h"), "run_2": SessionPatch(patch=b"")},
     before={"a": "100644 1"},
     after={"a": ""},
     conflicts=["a"],
@@ -30,14 +30,14 @@ STORED = {
 
 def test_record_has_a_fixed_format_that_a_later_release_can_extend():
     assert json.loads(STEP.encode()) == STORED
-    assert Step.decode(STEP.name, json.dumps(STORED | {"new": 1}).encode()) == STEP
+    assert ApplyRecord.decode(STEP.name, json.dumps(STORED | {"new": 1}).encode()) == STEP
 
 
 @pytest.mark.parametrize(
     "stored", ["{", "{}", "[]", json.dumps(STORED | {"changes": []}), json.dumps(STORED | {"before": {"../a": ""}})]
 )
 def test_damaged_record_does_not_count(stored):
-    assert Step.decode("name", stored.encode()) is None
+    assert ApplyRecord.decode("name", stored.encode()) is None
 
 
 @pytest.mark.parametrize("path", ["", "/etc/passwd", "a/./b", "a/../../b", ".git/config", "a/.git/config", "a\0"])
@@ -52,7 +52,7 @@ def test_zeros_stand_for_a_missing_file():
 
 
 def step(name, **fields):
-    return Step(name=name, changes={}, **fields)
+    return ApplyRecord(name=name, changes={}, **fields)
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from oah.core.model.sessions.applies import Outcome
+from oah.core.model.sessions.applies import ApplyReport
 from oah.core.parsing.patch import split_patch
 from oah.core.policy.delegation.merges import list_kept, list_undone, name_marker, summarize_merge
 
@@ -93,7 +93,7 @@ def test_file_is_kept_while_it_has_one_of_the_new_lines(change, edits, is_kept):
 def test_lead_gets_each_file_under_its_outcome(outcome, merge):
     lists = ("merged", "added", "deleted", "conflicts", "withheld", "reworked", "restored", "filtered")
     expected = {name: [] for name in lists} | {"is_repeat": False} | merge
-    assert summarize_merge(Outcome(**outcome), reverted={"back", "not-merged"}) == expected
+    assert summarize_merge(ApplyReport(**outcome), reverted={"back", "not-merged"}) == expected
 
 
 def test_marker_is_gits_own():
