@@ -14,7 +14,7 @@ from oah.ports.store.protocol import Store
 from oah.settings import Settings
 from oah.settings.blobs import DATABASE_BLOBS_URL, parse_s3_url
 
-_S3_THREADS = 8
+_S3_THREADS = 16
 
 
 def open_blobs(settings: Settings, store: Store) -> Blobs:

@@ -227,7 +227,7 @@ class SessionCalls(ClientBase):
         Give exactly one of `session_id`, `key` and `labels`. The API key needs the `operate` scope.
 
         Args:
-            session_id: ID of one session.
+            session_id: ID of one session. The other sessions of its key stay.
             key: Erase every session that has had this key.
             labels: Erase the sessions with all these labels, and the other sessions of their keys.
             workspace: Name or ID of the workspace. Defaults to the API key's workspace.
@@ -235,7 +235,8 @@ class SessionCalls(ClientBase):
             dry_run: Only return what would be erased.
 
         Returns:
-            The erasure. If its state is `erasing`, it finishes by itself. `kept_forks` names the copies that remain.
+            The erasure. If its state is `erasing`, it finishes by itself. `kept_forks` and `kept_sessions` name the
+            copies that remain.
 
         Raises:
             Conflict: `session_busy` if a run has not finished and `cancel` is false.

@@ -6,6 +6,7 @@ import contextlib
 import logging
 import os
 import re
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -47,15 +48,27 @@ class DirectoryCleanup:
     _homes: dict[SessionId, Path] = field(default_factory=dict)
     _kept: dict[SessionId, str] = field(default_factory=dict)
 
-    def empty_trash(self) -> None:
-        """Delete directories marked for deletion, up to the limit per pass."""
-        budget = MAX_REMOVALS_PER_PASS
+    def empty_trash(self, budget: int = MAX_REMOVALS_PER_PASS) -> None:
+        """Delete directories marked for deletion, up to `budget` entries."""
+        for path in self._list_trash():
+            with contextlib.suppress(OSError):
+                budget = remove_tree(path, budget)
+            if budget <= 0:
+                return
+
+    def destroy(self, session_ids: Sequence[SessionId]) -> list[Path]:
+        """Delete the sessions' directories with any unsaved work, and return those that are still there."""
+        self.list_all()
+        for session_id in session_ids:
+            self.remove(session_id, discards_work=True)
+        self.empty_trash(sys.maxsize)
+        own = [path for each in session_ids for path in (self._homes.get(each), self.work / each) if path]
+        marked = [path for path in self._list_trash() if any(each in path.name for each in session_ids)]
+        return [path for path in (*own, *marked) if os.path.lexists(path)]
+
+    def _list_trash(self) -> Iterator[Path]:
         for root in (self.work, *_list_workspace_dirs(self.homes)):
-            for path in _iter_subdirectories(root, lambda name: name.startswith(DELETION_PREFIX)):
-                with contextlib.suppress(OSError):
-                    budget = remove_tree(path, budget)
-                if budget <= 0:
-                    return
+            yield from _iter_subdirectories(root, lambda name: name.startswith(DELETION_PREFIX))
 
     def next_batch(self, limit: int) -> Sequence[SessionDirectory]:
         """Return the next `limit` sessions that have directories, rescanning after each full cycle."""

@@ -62,7 +62,13 @@ def declare_retention_duties(resources: ProcessResources, rules: ControllerConfi
     move_poison = PoisonSweep(store.dead_letters, broker)
     evict = DeadLetterEvictor(store.dead_letters, broker, telemetry, rules.dead_letters)
     eraser = Eraser(
-        store=store, broker=broker, blobs=resources.blobs, clock=resources.clock, ids=resources.ids, telemetry=telemetry
+        store=store,
+        broker=broker,
+        blobs=resources.blobs,
+        clock=resources.clock,
+        ids=resources.ids,
+        telemetry=telemetry,
+        map_requests=choose_request_map(resources.settings),
     )
     return [
         Duty(

@@ -14,6 +14,7 @@ from oah.bootstrap.isolation.sandbox import build_sandbox
 from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.sessions.agent_path import agent_path
 from oah.controller.config import build_retention_rules
+from oah.core.model.ids import SessionId
 from oah.core.model.storage.home import HomeRules
 from oah.core.policy.maintenance.retention import get_home_retention
 from oah.core.policy.storage.snapshots import needs_disk_space
@@ -91,6 +92,15 @@ def build_shared_home_cleanup(resources: ProcessResources) -> Callable[[], int] 
     return _build_cleanup(
         resources, DirectoryCleanup(directories.shared, directories.shared_work, directories.worktrees)
     )
+
+
+def remove_erased_directories(settings: Settings, session_ids: Sequence[SessionId]) -> list[Path]:
+    """Delete this host's directories of erased sessions at once, and return those that could not be deleted."""
+    directories = build_home_directories(settings)
+    remaining = DirectoryCleanup(directories.own, directories.work, directories.worktrees).destroy(session_ids)
+    for session_id in session_ids:
+        ExecRecords(settings.data_dir).remove(session_id)
+    return remaining
 
 
 def _build_cleanup(resources: ProcessResources, cleaner: DirectoryCleanup) -> Callable[[], int]:

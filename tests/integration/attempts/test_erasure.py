@@ -3,21 +3,25 @@
 `tests/process/fleet/test_erasure.py` does the same with real processes, and with every field of the API.
 """
 
+import shlex
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
+from oah.adapters.sql.maintenance.erasures import CONTENT_TABLES
 from oah.adapters.sql.schema.runs import metadata
 from oah.bootstrap.maintenance.retention import declare_retention_duties
 from oah.cli.main import oah
 from oah.client import Client, KeyedSession
 from oah.controller.config import build_controller_config
+from oah.core.model.storage.artifact import home_archive_prefix, run_blob_prefixes
 from oah.errors import Conflict, Forbidden, NotFound
 from oah.services.maintenance.erasure import Eraser
 from tests.support import eventually
 from tests.support.agents.scripted_agent import ASK, failure, hold, reply
 from tests.support.checks import markers
+from tests.support.clock import ManualClock
 from tests.support.harnesses.api import SwitchablePort
 from tests.support.harnesses.attempts import AGENT
 from tests.support.harnesses.store_driver import RawDatabase
@@ -32,7 +36,7 @@ TABLES = {
         schedule_firings breaker_holds session_activity idle_verdicts delegations reported_runs wake_chains bus_routes
         bus_inbox bus_outbox blob_chunks
     """,
-    "An erasure removes the details.": "audit",
+    "An erasure removes the details.": "audit watch_threads",
     "The rows hold only IDs, counters and usage.": """
         erasures erased_sessions deleted_sessions session_owners uncounted_endings job_items workspace_counters
         workspace_rates mailbox_counters workspace_usage actor_usage repository_usage review_totals pool_totals
@@ -42,13 +46,14 @@ TABLES = {
     "The rows belong to a workspace or to the deployment, not to a session.": """
         workspaces workers api_keys logins terminal_logins secrets bound_secrets pool_reservations scale_decisions
         rollouts pauses worker_cordons caps storage_formats budgets breakers jobs webhooks mailboxes repositories
-        watches watch_threads watch_named_items changes change_members change_firings bus_identity bus_handlers
+        watches watch_named_items changes change_members change_firings bus_identity bus_handlers
     """,
 }
 
 
 def test_every_table_is_classified():
     assert sorted(metadata.tables) == sorted(" ".join(TABLES.values()).split())
+    assert sorted(CONTENT_TABLES) == sorted(" ".join(list(TABLES.values())[:2]).split())
 
 
 def find_marker(site, marker):
@@ -57,6 +62,11 @@ def find_marker(site, marker):
 
     stores = markers.read_tables(site.database_url) | markers.read_redis(call)
     return markers.find_marker(stores | markers.read_files(site.root), marker)
+
+
+def list_neighbour(site):
+    """An erasure moves the rows of SQLite's log into its main file."""
+    return [name for name in find_marker(site, NEIGHBOUR) if "oah.db" not in name]
 
 
 def act(site, marker, result):
@@ -131,7 +141,7 @@ def test_erasure_leaves_nothing_of_a_conversation_and_all_of_its_neighbour(site)
     site.agent.will(act(site, SECRET, reply(SECRET)))
     site.run(SECRET)
     assert {"runs", "audit", "webhook_deliveries", "messages", "run_settings"} <= set(find_marker(site, SECRET))
-    neighbour, usage = find_marker(site, NEIGHBOUR), client.usage("default")
+    neighbour, usage = list_neighbour(site), client.usage("default")
 
     erasure = client.erase(key=SECRET)
     assert (len(erasure["session_ids"]), erasure["run_count"], erasure["kept_forks"]) == (4, 5, [])
@@ -140,7 +150,7 @@ def test_erasure_leaves_nothing_of_a_conversation_and_all_of_its_neighbour(site)
     assert {Path(name).parts[0] for name in find_marker(site, SECRET)} == {"away"}
     site.start_worker("away").context.cleanup()
     assert find_marker(site, SECRET) == []
-    assert (find_marker(site, NEIGHBOUR), client.usage("default")) == (neighbour, usage)
+    assert (list_neighbour(site), client.usage("default")) == (neighbour, usage)
     assert len(client.audit(action="session.erased")) == 4
 
 
@@ -192,3 +202,56 @@ def test_command_asks_first_and_takes_a_label(site):
     runner = site.client.create_key("application", scopes=["run"], workspace="default")["secret"]
     with Client(site.command_env["OAH_API_URL"], runner) as application, pytest.raises(Forbidden):
         application.erase(other)
+
+
+def test_erasure_by_id_names_the_rest_of_the_conversation(site):
+    def erase(*words, **options):
+        return CliRunner().invoke(oah, ["session", "erase", *words], env=site.command_env, **options)
+
+    first = site.client.create_session(AGENT, key="Re: Ann's ticket")["id"]
+    second = site.client.fork_session(first, rewind=True)["id"]
+    hint = site.client.erase(second, dry_run=True)["hint"]
+    replies = [erase(second, "--dry-run"), erase(second, input="n\n"), erase(second, "--yes")]
+    erasure = replies[-1].stdout.split()[0]
+    for each in (*replies, erase("--status", erasure)):
+        assert (first in each.stderr, hint in each.stderr) == (True, True)
+    assert [each["id"] for each in site.client.sessions()] == [first]
+    assert "other sessions" not in erase(*shlex.split(hint)[3:], "--yes").stderr
+    assert (site.client.sessions(), site.client.erasure(erasure)["hint"]) == ([], None)
+
+
+class SlowBlobs:
+    """A blob store whose every deletion takes a second on the test's clock."""
+
+    def __init__(self, blobs, clock, on_delete):
+        self.keys, self._delete = blobs.keys, blobs.delete
+        self._clock, self._on_delete = clock, on_delete
+
+    def delete(self, key):
+        self._clock.seconds += 1
+        self._on_delete()
+        return self._delete(key)
+
+
+@pytest.mark.parametrize("owner", ["run", "session"])
+def test_request_ends_with_its_time_slice_and_no_other_process_joins_it(site, owner):
+    site.agent.will(reply(tree_empty=True))
+    run = site.run()
+    site.worker.await_empty()
+    resources, clock, counts = site.resources, ManualClock(), []
+    prefix = run_blob_prefixes(run["id"])[0] if owner == "run" else home_archive_prefix(site.session)
+    for number in range(20):
+        resources.blobs.put(f"{prefix}extra-{number}", b"x")
+    ports = {name: getattr(resources, name) for name in ("store", "broker", "ids", "telemetry")}
+    leader = Eraser(**ports, blobs=resources.blobs, clock=resources.clock)
+
+    def let_leader_try():
+        leader.advance_all()
+        counts.append(len(list(resources.blobs.keys(f"{prefix}extra"))))
+
+    plan = site.store.erasures.plan_erasure("default", [site.session])
+    request = Eraser(**ports, blobs=SlowBlobs(resources.blobs, clock, let_leader_try), clock=clock)
+    erasure = request.start(plan, None, cancel=False, by="test")
+    assert (len(counts), min(counts) > 15, erasure.finished_at) == (5, True, None)
+    leader.advance_all()
+    assert (site.client.erasure(erasure.id)["state"], list(resources.blobs.keys(prefix))) == ("erased", [])

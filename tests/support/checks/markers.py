@@ -2,6 +2,7 @@
 
 import base64
 import re
+import subprocess
 import zlib
 from contextlib import suppress
 
@@ -42,13 +43,25 @@ def read_redis(call):
 
 
 def read_files(root):
-    """Return each path below a directory with its name and content. SQLite keeps deleted rows in its free pages."""
+    """Return each path below a directory with its name and content."""
     contents = {}
     for path in root.rglob("*"):
         with suppress(FileNotFoundError):
-            is_readable = path.is_file() and not path.name.startswith("oah.db")
-            contents[str(path.relative_to(root))] = bytes(path) + (path.read_bytes() if is_readable else b"")
+            contents[str(path.relative_to(root))] = bytes(path) + (_read_file(path) if path.is_file() else b"")
     return contents
+
+
+def _read_file(path):
+    """Read SQLite's files in another process, because closing one would release this process's locks on it."""
+    if path.name.startswith("oah.db"):
+        return subprocess.run(["cat", path], capture_output=True, check=False).stdout
+    return path.read_bytes()
+
+
+def read_statistics(database_url):
+    """Return PostgreSQL's samples of each column's values."""
+    query = "SELECT tablename, attname, pg_stats::text FROM pg_stats WHERE schemaname = current_schema()"
+    return {f"{table}.{column}": row.encode() for table, column, row in RawDatabase(database_url).query(query)}
 
 
 def find_marker(contents, marker):

@@ -100,6 +100,10 @@ class Database(ABC):
         return True
 
     @abstractmethod
+    def purge_deleted_rows(self, tables: Sequence[str], timeout: timedelta) -> str | None:
+        """Remove the database's own copies of the rows deleted from `tables`. See `ErasureStore.purge_deleted_rows`."""
+
+    @abstractmethod
     def describe(self) -> dict[str, str]:
         """Return the version and durability settings for diagnostics."""
 

@@ -67,6 +67,9 @@ class InstrumentedDatabase(Database):
         """Open a migration transaction, which is not timed."""
         return self._database.migration_transaction()
 
+    def purge_deleted_rows(self, tables: Sequence[str], timeout: timedelta) -> str | None:
+        return self._database.purge_deleted_rows(tables, timeout)
+
     def describe(self) -> dict[str, str]:
         """Return the wrapped database's diagnostics."""
         return self._database.describe()

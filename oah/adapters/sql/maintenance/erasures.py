@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import Column, Connection, delete, exists, func, literal_column, select, text, update
@@ -14,6 +14,7 @@ from oah.adapters.sql.db.decoding import decode_or
 from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.maintenance.audit_details import clear_details, clear_linked_details
+from oah.adapters.sql.maintenance.watch_texts import clear_watch_texts
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
 from oah.adapters.sql.runs.conversations import select_conversation
 from oah.adapters.sql.runs.list_filters import list_conditions
@@ -50,6 +51,13 @@ _FORKED_FROM = {
     ),
 }
 """The expression and the predicate of `ix_sessions_forked_from` in each dialect."""
+CONTENT_TABLES = """
+    sessions runs run_attempts run_events run_steps run_settings idempotency_keys session_keys session_uploads
+    upload_log worker_commands dead_letters webhook_deliveries agent_messages messages message_keys schedules
+    schedule_firings breaker_holds session_activity idle_verdicts delegations reported_runs wake_chains bus_routes
+    bus_inbox bus_outbox blob_chunks audit watch_threads
+""".split()  # noqa: SIM905 - a list would take a line for each name
+"""The tables from which an erasure removes rows or details."""
 
 
 class ErasureRepository(Repository):
@@ -60,12 +68,10 @@ class ErasureRepository(Repository):
             has_labels = list_conditions(
                 connection, sessions, ListFilter(labels=tuple(labels.items())), workspace_id, []
             )
-            query = select(sessions.c.id, sessions.c.caller_key).where(sessions.c.workspace_id == workspace_id)
-            rows = connection.execute(query.where(*has_labels)).all()
-            found = {row.id for row in rows}
-            for key in {row.caller_key for row in rows} - {None}:
-                found.update(connection.scalars(select_conversation(workspace_id, key)))
-        return sorted(found)
+            found = connection.scalars(
+                select(sessions.c.id).filter_by(workspace_id=workspace_id).where(*has_labels)
+            ).all()
+            return sorted(_list_conversations(connection, workspace_id, found).union(found))
 
     def plan_erasure(self, workspace_id: WorkspaceId, session_ids: Collection[SessionId]) -> ErasurePlan:
         with self._database.read() as connection:
@@ -83,13 +89,15 @@ class ErasureRepository(Repository):
                 run_count=connection.execute(select(func.count()).where(own)).scalar_one(),
                 unfinished_run_ids=tuple(run_id for found in unfinished for run_id in found),
                 kept_forks=tuple(sorted(_list_forks(connection, covered))),
+                kept_sessions=tuple(sorted(_list_conversations(connection, workspace_id, covered) - covered)),
             )
 
     def begin_erasure(self, erasure_id: str, plan: ErasurePlan, *, by: str) -> None:
         row = {"id": erasure_id, "workspace_id": plan.workspace_id, "run_count": plan.run_count, "created_by": by}
         data = {"workspace_id": plan.workspace_id, "erasure_id": erasure_id}
         with self._database.write() as connection:
-            connection.execute(erasures.insert().values(**row, kept_forks=list(plan.kept_forks), created_at=now()))
+            kept = {"kept_forks": list(plan.kept_forks), "kept_sessions": list(plan.kept_sessions)}
+            connection.execute(erasures.insert().values(**row, **kept, created_at=now()))
             members = [{"erasure_id": erasure_id, "session_id": each} for each in plan.session_ids]
             connection.execute(erased_sessions.insert(), members)
             write_audit_entries(
@@ -107,15 +115,32 @@ class ErasureRepository(Repository):
             workspace_id=row.workspace_id,
             session_ids=session_ids,
             run_count=row.run_count,
-            kept_forks=decode_or(_decode_forks, row.kept_forks, ()),
+            kept_forks=decode_or(_decode_session_ids, row.kept_forks, ()),
+            kept_sessions=decode_or(_decode_session_ids, row.kept_sessions or [], ()),
         )
         return Erasure(
-            id=row.id, plan=plan, created_by=row.created_by, created_at=row.created_at, finished_at=row.finished_at
+            id=row.id,
+            plan=plan,
+            created_by=row.created_by,
+            created_at=row.created_at,
+            finished_at=row.finished_at,
+            warning=row.warning,
         )
 
     def list_unfinished_erasures(self) -> list[str]:
         with self._database.read() as connection:
             return sorted(connection.scalars(select(erasures.c.id).filter_by(finished_at=None)))
+
+    def claim_erasure(self, erasure_id: str, duration: timedelta) -> bool:
+        is_free = erasures.c.claimed_until.is_(None) | (erasures.c.claimed_until <= now())
+        claim = update(erasures).filter_by(id=erasure_id, finished_at=None).where(is_free)
+        with self._database.write() as connection:
+            until = connection.execute(select(now())).scalar_one() + duration
+            return connection.execute(claim.values(claimed_until=until)).rowcount == 1
+
+    def release_erasure(self, erasure_id: str) -> None:
+        with self._database.write() as connection:
+            connection.execute(update(erasures).filter_by(id=erasure_id).values(claimed_until=None))
 
     def list_remaining_sessions(self, erasure_id: str) -> list[SessionId]:
         has_row = exists().where(sessions.c.id == erased_sessions.c.session_id)
@@ -152,6 +177,8 @@ class ErasureRepository(Repository):
             _delete(connection, run_ids, worker_commands.c.run_id, run_steps.c.run_id, run_attempts.c.run_id, runs.c.id)
 
     def delete_session(self, session_id: SessionId) -> None:
+        with self._database.write() as connection:  # A watch locks its thread before the session.
+            clear_watch_texts(connection, session_id)
         with self._transaction([session_id]) as transaction:
             connection = transaction.connection
             self._database.prefer_index_scans(connection)
@@ -174,9 +201,13 @@ class ErasureRepository(Repository):
             _delete(connection, [session_id], *(table.c.session_id for table in owned), *named)
             transaction.insert_or_ignore(deleted_sessions, id=session_id, at=now())  # Release 0.9.0 reads only this.
 
-    def finish_erasure(self, erasure_id: str) -> None:
+    def purge_deleted_rows(self, timeout: timedelta) -> str | None:
+        return self._database.purge_deleted_rows(CONTENT_TABLES, timeout)
+
+    def finish_erasure(self, erasure_id: str, warning: str | None) -> None:
+        unfinished = update(erasures).filter_by(id=erasure_id, finished_at=None)
         with self._database.write() as connection:
-            connection.execute(update(erasures).filter_by(id=erasure_id, finished_at=None).values(finished_at=now()))
+            connection.execute(unfinished.values(finished_at=now(), warning=warning))
 
     def read_last_finish(self) -> datetime | None:
         with self._database.read() as connection:
@@ -203,6 +234,17 @@ def _list_children(connection: Connection, session_ids: Collection[SessionId], c
     created = select(sessions.c.id).where(sessions.c.parent_run_id.in_(creators), sessions.c.parent_run_id.is_not(None))
     delegated = select(delegations.c.session_id).where(in_values(connection, delegations.c.lead, session_ids))
     return {*connection.scalars(created), *connection.scalars(delegated)}
+
+
+def _list_conversations(
+    connection: Connection, workspace_id: WorkspaceId, session_ids: Collection[SessionId]
+) -> set[SessionId]:
+    """Return the sessions that have had the key of any of these."""
+    keys = select(sessions.c.caller_key).where(in_values(connection, sessions.c.id, session_ids))
+    found = set[SessionId]()
+    for key in set(connection.scalars(keys)) - {None}:
+        found.update(connection.scalars(select_conversation(workspace_id, key)))
+    return found
 
 
 def _list_forks(connection: Connection, session_ids: Collection[SessionId]) -> set[SessionId]:
@@ -246,7 +288,7 @@ def _delete_bus_messages(connection: Connection, run_ids: Sequence[RunId]) -> No
                 connection.execute(delete(table).filter_by(**request))
 
 
-def _decode_forks(value: Any) -> tuple[SessionId, ...]:
+def _decode_session_ids(value: Any) -> tuple[SessionId, ...]:
     if not isinstance(value, list) or not all(isinstance(each, str) for each in value):
-        raise TypeError("kept_forks is not a list of session IDs")
+        raise TypeError("the value is not a list of session IDs")
     return tuple(value)

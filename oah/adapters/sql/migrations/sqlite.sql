@@ -294,7 +294,7 @@ CREATE TABLE erasures (
 	kept_forks JSON NOT NULL,
 	created_by TEXT NOT NULL,
 	created_at BIGINT NOT NULL,
-	finished_at BIGINT,
+	finished_at BIGINT, kept_sessions JSON, claimed_until BIGINT, warning TEXT,
 	CONSTRAINT pk_erasures PRIMARY KEY (id)
 );
 
@@ -1193,7 +1193,7 @@ CREATE UNIQUE INDEX ux_worker_commands_request_id ON worker_commands (request_id
 
 INSERT INTO oah_schema_compatibility VALUES ('0.1.0');
 
-INSERT INTO oah_schema_revision VALUES ('0031');
+INSERT INTO oah_schema_revision VALUES ('0032');
 
 INSERT INTO oah_schema_version VALUES ('0010');
 

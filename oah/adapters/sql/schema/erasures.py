@@ -17,6 +17,10 @@ erasures = Table(
     Column("created_by", Text, nullable=False),
     Column("created_at", Timestamp, nullable=False),
     Column("finished_at", Timestamp),
+    Column("kept_sessions", Json),
+    # No other process continues the erasure before this time.
+    Column("claimed_until", Timestamp),
+    Column("warning", Text),
     Index("ix_erasures_finished_at", "finished_at"),
 )
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import sqlite3
 import time
+from contextlib import closing
 from pathlib import Path
 from random import uniform
 
@@ -27,6 +28,10 @@ NETWORK_FILE_SYSTEMS = frozenset(
 BUSY_SECONDS = 10.0
 """Default time that a writer waits for the write lock."""
 RETRY_SECONDS = (0.0005, 0.002)
+MAX_REBUILT_BYTES = 64 * 2**20
+_PURGE_SECONDS = 3.0
+_CHECKPOINT_WAIT_MS = 50
+"""A checkpoint stops writers while it waits for readers."""
 
 
 def database_path(url: str) -> Path:
@@ -86,6 +91,7 @@ def open_connection(path: Path, *, read_only: bool = False) -> sqlite3.Connectio
         _execute_with_busy_retry(connection, "PRAGMA journal_mode=WAL", time.monotonic() + BUSY_SECONDS)
         connection.execute("PRAGMA synchronous=FULL")
         connection.execute("PRAGMA foreign_keys=ON")
+        connection.execute("PRAGMA secure_delete=ON")  # The default depends on the library's build.
         if read_only:
             connection.execute(f"PRAGMA busy_timeout={int(BUSY_SECONDS * 1000)}")
             connection.execute("PRAGMA query_only=ON")
@@ -98,6 +104,34 @@ def open_connection(path: Path, *, read_only: bool = False) -> sqlite3.Connectio
 def begin_immediate(connection: sqlite3.Connection, seconds: float = BUSY_SECONDS) -> None:
     """Take the write lock, or raise `Unavailable` after `seconds`."""
     _execute_with_busy_retry(connection, "BEGIN IMMEDIATE", time.monotonic() + seconds)
+
+
+def purge_files(path: Path, seconds: float) -> str | None:
+    """Remove deleted content from the database's file and from its log, or raise `Unavailable` within `seconds`.
+
+    `secure_delete` misses what was deleted without it, so a file is also rebuilt if that stops writers only briefly.
+    Returns a warning if the file is too large for that, and this build may have left content in it.
+    """
+    deadline = time.monotonic() + min(seconds, _PURGE_SECONDS)
+    with closing(open_connection(path)) as connection:
+        [(size,)] = connection.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size")
+        _truncate_log(connection, deadline)  # While a reader blocks this, each rebuild would only enlarge the log.
+        if size <= MAX_REBUILT_BYTES:
+            _execute_with_busy_retry(connection, "VACUUM", deadline)
+            _truncate_log(connection, deadline)
+        elif not connection.execute("SELECT sqlite_compileoption_used('SECURE_DELETE')").fetchone()[0]:
+            return (
+                "free pages may still hold rows from before OAH 0.11.0, unless you have run VACUUM since that upgrade"
+            )
+    return None
+
+
+def _truncate_log(connection: sqlite3.Connection, deadline: float) -> None:
+    connection.execute(f"PRAGMA busy_timeout={_CHECKPOINT_WAIT_MS}")
+    while connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]:
+        if time.monotonic() >= deadline:
+            raise Unavailable("SQLite: an open transaction keeps deleted rows in the write-ahead log")
+        time.sleep(4 * _CHECKPOINT_WAIT_MS / 1000)
 
 
 def is_busy(error: sqlite3.OperationalError) -> bool:

@@ -26,6 +26,7 @@ from oah.adapters.sql.sqlite.connections import (
     create_parent_directory,
     database_path,
     open_connection,
+    purge_files,
 )
 from oah.adapters.sql.sqlite.execution import SqliteExecution
 from oah.adapters.sql.sqlite.outbox import SqliteOutbox
@@ -185,6 +186,11 @@ class SqliteDatabase(Database):
             locks.lock(handle)
             with self.write() as connection:
                 yield connection
+
+    def purge_deleted_rows(self, tables: Sequence[str], timeout: timedelta) -> str | None:
+        """Remove deleted rows from the free pages and from the write-ahead log."""
+        with translate_sql_errors():
+            return purge_files(self.path, timeout.total_seconds())
 
     def describe(self) -> dict[str, str]:
         """Return the SQLite version, durability settings and file path."""

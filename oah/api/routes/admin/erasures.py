@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+from contextlib import suppress
 from typing import Self
 
 from fastapi import APIRouter
@@ -30,7 +32,7 @@ router = APIRouter(prefix="/v1/erasures", tags=["sessions"])
 class ErasureBody(Body):
     """The sessions to erase. Give exactly one of `session_id`, `key` and `labels`."""
 
-    session_id: Filter = Field(default=None, description="One session.")
+    session_id: Filter = Field(default=None, description="One session. The other sessions of its key stay.")
     key: SessionKey | None = Field(default=None, description="Every session that has had this key.")
     labels: dict[str, str] | None = Field(
         default=None,
@@ -59,7 +61,7 @@ def create_erasure(body: ErasureBody, state: ApiStateDep, caller: Caller) -> Res
     context = state.context
     plan = _plan(state, caller, body)
     if body.dry_run:
-        return json_response(_describe_plan(plan))
+        return json_response(_describe_plan(state, plan))
     if not plan.session_ids:
         raise NotFound("no session matches, so nothing was erased")
     eraser = Eraser(
@@ -69,14 +71,15 @@ def create_erasure(body: ErasureBody, state: ApiStateDep, caller: Caller) -> Res
         clock=context.clock,
         ids=context.ids,
         telemetry=context.telemetry,
+        map_requests=context.map_blob_requests,
     )
-    return json_response(_describe(eraser.start(plan, state.epoch(), cancel=body.cancel, by=caller.actor)))
+    return json_response(_describe(state, eraser.start(plan, state.epoch(), cancel=body.cancel, by=caller.actor)))
 
 
 @router.get("/{erasure_id}", **returns(documents.Erasure), **needs_scope(Scope.READ))
 def get_erasure(erasure_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get an erasure and its state."""
-    return json_response(_describe(state.context.store.erasures.get_erasure(erasure_id, caller.workspace_id)))
+    return json_response(_describe(state, state.context.store.erasures.get_erasure(erasure_id, caller.workspace_id)))
 
 
 def _plan(state: ApiState, caller: Caller, body: ErasureBody) -> ErasurePlan:
@@ -94,7 +97,17 @@ def _plan(state: ApiState, caller: Caller, body: ErasureBody) -> ErasurePlan:
     return store.erasures.plan_erasure(workspace_id, selected)
 
 
-def _describe_plan(plan: ErasurePlan) -> documents.Erasure:
+def _suggest_rest(state: ApiState, plan: ErasurePlan) -> str | None:
+    """Return the command that erases the conversation's other sessions. The erasure does not store their key."""
+    for session_id in plan.kept_sessions:
+        with suppress(NotFound):
+            key = state.context.store.sessions.get_session(session_id, None).key or ""
+            workspace = "" if plan.workspace_id == "default" else f" --workspace {plan.workspace_id}"
+            return f"oah session erase --session-key {shlex.quote(key)}{workspace}"
+    return None
+
+
+def _describe_plan(state: ApiState, plan: ErasurePlan) -> documents.Erasure:
     return {
         "id": None,
         "workspace_id": plan.workspace_id,
@@ -103,17 +116,21 @@ def _describe_plan(plan: ErasurePlan) -> documents.Erasure:
         "run_count": plan.run_count,
         "unfinished_run_ids": list(plan.unfinished_run_ids),
         "kept_forks": list(plan.kept_forks),
+        "kept_sessions": list(plan.kept_sessions),
+        "hint": _suggest_rest(state, plan),
+        "warning": None,
         "created_by": None,
         "created_at": None,
         "finished_at": None,
     }
 
 
-def _describe(erasure: Erasure) -> documents.Erasure:
+def _describe(state: ApiState, erasure: Erasure) -> documents.Erasure:
     return {
-        **_describe_plan(erasure.plan),
+        **_describe_plan(state, erasure.plan),
         "id": erasure.id,
         "state": "erasing" if erasure.finished_at is None else "erased",
+        "warning": erasure.warning,
         "created_by": erasure.created_by,
         "created_at": format_timestamp(erasure.created_at),
         "finished_at": format_timestamp(erasure.finished_at),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -10,12 +12,17 @@ from oah.cli.display.confirmation import confirm
 from oah.cli.display.output import emit_json, json_option
 from oah.cli.errors import print_warning
 from oah.cli.parsing.arguments import workspace_option
-from oah.cli.server_access.connection import Connection, pass_plain_connection
+from oah.cli.server_access.connection import Connection, load_settings, pass_plain_connection
 from oah.cli.server_access.session_keys import find_by_key
-from oah.errors import NotFound
+from oah.core.model.ids import SessionId
+from oah.errors import NotFound, Unavailable
 
 if TYPE_CHECKING:
+    from oah.client import Client
     from oah.core import documents
+
+_WAIT_SECONDS = 60
+_POLL_SECONDS = 0.2
 
 
 @click.command()
@@ -38,10 +45,17 @@ def erase(connection: Connection, /, *, erasure_id: str | None, as_json: bool, *
     named = (options["session_id"], options["key"], options["labels"] or None, erasure_id)
     if sum(each is not None for each in named) != 1:
         raise click.UsageError("give exactly one of SESSION, --session-key, --label and --status")
-    client = connection.client
-    if erasure_id is not None:
-        _report(client.erasure(erasure_id), as_json=as_json)
+    if erasure_id is None:
+        _start_erasure(connection, options, as_json=as_json)
         return
+    earlier = connection.client.erasure(erasure_id)
+    _report(earlier, as_json=as_json)
+    if connection.is_private:
+        _remove_directories(connection, earlier)
+
+
+def _start_erasure(connection: Connection, options: Mapping[str, Any], *, as_json: bool) -> None:
+    client = connection.client
     selection = {name: options[name] for name in ("session_id", "key", "workspace")}
     selection["labels"] = dict(map(_parse_label, options["labels"])) or None
     if selection["session_id"] and find_by_key(client, selection["session_id"], selection["workspace"]):
@@ -54,8 +68,40 @@ def erase(connection: Connection, /, *, erasure_id: str | None, as_json: bool, *
         raise NotFound("no session matches, so nothing was erased")
     if not options["yes"] and (options["cancel"] or not plan["unfinished_run_ids"]):
         click.echo("\n".join(plan["session_ids"]), err=True)
+        _warn_of_copies(plan)
         confirm(f"Erase {_count(plan)}? This cannot be undone.", abort=True)
-    _report(client.erase(**selection, cancel=options["cancel"]), as_json=as_json)
+    erasure = client.erase(**selection, cancel=options["cancel"])
+    if connection.is_private:  # The server may end with this command, and has no worker that would delete the files.
+        erasure = _await_end(client, erasure)
+    _report(erasure, as_json=as_json)
+    _remove_directories(connection, erasure)
+
+
+def _await_end(client: Client, erasure: documents.Erasure) -> documents.Erasure:
+    deadline = time.monotonic() + _WAIT_SECONDS
+    while erasure["state"] == "erasing" and time.monotonic() < deadline:
+        time.sleep(_POLL_SECONDS)
+        erasure = client.erasure(erasure["id"] or "")
+    return erasure
+
+
+def _remove_directories(connection: Connection, erasure: documents.Erasure) -> None:
+    """Delete a private server's directories of the erased sessions, or say that they are still there."""
+    if not connection.is_private:
+        click.echo("each worker deletes its directories within about a minute, or when it returns", err=True)
+    elif erasure["state"] != "erased":
+        print_warning(
+            f"the sessions' directories remain; delete them with `oah session erase --status {erasure['id']}`"
+        )
+    else:
+        from oah.bootstrap.storage.homes import remove_erased_directories
+        from oah.cli.data.placement import find_private_data_dir
+
+        settings = load_settings(data_dir=find_private_data_dir())
+        if remaining := remove_erased_directories(settings, [SessionId(each) for each in erasure["session_ids"]]):
+            raise Unavailable(
+                f"cannot delete {', '.join(map(str, remaining))}", hint="delete these directories yourself"
+            )
 
 
 def _parse_label(text: str) -> tuple[str, str]:
@@ -80,5 +126,14 @@ def _report(erasure: documents.Erasure, *, as_json: bool) -> None:
         click.echo(f"it finishes by itself; check with: oah session erase --status {erasure['id']}", err=True)
     if erasure["unfinished_run_ids"]:
         print_warning(f"{len(erasure['unfinished_run_ids'])} run(s) have not finished, so the erasure needs --cancel")
+    _warn_of_copies(erasure)
+
+
+def _warn_of_copies(erasure: documents.Erasure) -> None:
+    if hint := erasure.get("hint"):  # An older server has no such field.
+        others = " ".join(erasure["kept_sessions"])
+        print_warning(f"the conversation's other sessions keep their turns: {others}; erase all of them with: {hint}")
+    if warning := erasure.get("warning"):
+        print_warning(warning)
     if erasure["kept_forks"]:
         print_warning(f"these forks keep a copy of the conversation: {' '.join(erasure['kept_forks'])}")

@@ -16,6 +16,7 @@ class ErasurePlan:
         session_ids: The selected sessions, and all sessions that their agents have created.
         unfinished_run_ids: Their queued and active runs.
         kept_forks: The other sessions that were forked from them. Each has a copy of the conversation, and stays.
+        kept_sessions: The other sessions that have had the same key. They have the turns before or after a rewind.
     """
 
     workspace_id: WorkspaceId
@@ -23,14 +24,19 @@ class ErasurePlan:
     run_count: int
     unfinished_run_ids: tuple[RunId, ...] = ()
     kept_forks: tuple[SessionId, ...] = ()
+    kept_sessions: tuple[SessionId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Erasure:
-    """A plan that has been started. `finished_at` is set once the database and the blob store hold none of its data."""
+    """A plan that has been started. `finished_at` is set once the database and the blob store hold none of its data.
+
+    `warning` then names any copy of deleted rows that the database may still keep by itself.
+    """
 
     id: str
     plan: ErasurePlan
     created_by: str
     created_at: datetime
     finished_at: datetime | None = None
+    warning: str | None = None

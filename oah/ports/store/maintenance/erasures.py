@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Protocol
 
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
@@ -33,6 +33,14 @@ class ErasureStore(Protocol):
         """Return the IDs of the erasures that have data left, oldest first."""
         ...
 
+    def claim_erasure(self, erasure_id: str, duration: timedelta) -> bool:
+        """Reserve an unfinished erasure for the caller. Return False if it has finished, or another process has it."""
+        ...
+
+    def release_erasure(self, erasure_id: str) -> None:
+        """End the caller's claim."""
+        ...
+
     def list_remaining_sessions(self, erasure_id: str) -> list[SessionId]:
         """Return those of an erasure's sessions that still have a row."""
         ...
@@ -52,7 +60,14 @@ class ErasureStore(Protocol):
         """Delete a session that has no runs left, and every row that belongs to it."""
         ...
 
-    def finish_erasure(self, erasure_id: str) -> None:
+    def purge_deleted_rows(self, timeout: timedelta) -> str | None:
+        """Remove the copies of deleted rows that the database keeps by itself.
+
+        Returns a warning if only the operator can remove some. Raises Unavailable, at the latest after `timeout`.
+        """
+        ...
+
+    def finish_erasure(self, erasure_id: str, warning: str | None) -> None:
         """Record that an erasure has no data left."""
         ...
 

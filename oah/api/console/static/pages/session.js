@@ -90,9 +90,16 @@ function Changes(/** @type {Props} */ { session, latest, query }) {
     </div>`;
 }
 
+/** Return the command that erases all sessions of a conversation. An ID would select only one of them. */
+function eraseCommand({ key, workspace_id }) {
+  const quoted = `'${key.replaceAll("'", `'"'"'`)}'`;
+  return `oah session erase --session-key ${quoted} --workspace ${workspace_id}`;
+}
+
 function Details(/** @type {Props} */ { session }) {
   const facts = {
     Key: session.key,
+    "Erase with": session.key && html`<code>${eraseCommand(session)}</code>`,
     "Started by": useActorName(session.actor),
     Agent: session.agent,
     Model: session.model,
@@ -174,7 +181,7 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
     : "A new prompt can reopen it until retention deletes its files.";
   const tabs = { ...(inGit && { changes: Changes }), details: Details, ...(can("run") && { files: SessionFiles }) };
   return html`<${PageHeader} title=${sessionTitle(session) || `Session ${shortId(id)}`} state=${sessionState(session)}
-      description=${html`<span class="id">${id}</span><${Spending} session=${session} latest=${latest} />`}>
+      description=${html`<span class="id">${id}</span>${session.key && ` · key ${session.key}`}<${Spending} session=${session} latest=${latest} />`}>
       ${listForgeLinks(session, latest).map(({ name, url }) => html`<a class="button" href=${url} target="_blank" rel="noopener noreferrer">${name}</a>`)}
       <a class="button" href=${href("runs", { session: id })}>List runs</a>
       ${

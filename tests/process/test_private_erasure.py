@@ -1,0 +1,24 @@
+"""On a laptop, `oah session erase` leaves nothing of a session below the user's home when it returns."""
+
+import json
+
+import pytest
+
+from tests.support.checks import markers
+from tests.support.harnesses.laptop import laptop as open_laptop
+
+pytestmark = pytest.mark.expensive
+
+SECRET = "hunter2marker"
+
+
+def test_command_removes_the_directories_and_the_rows_before_it_returns():
+    with open_laptop() as laptop:
+        command = f"echo {SECRET} | tee $HOME/transcript file"
+        run = json.loads(
+            laptop.exec("--agent", "shell", "--environment", "clean", "--no-cwd", "--json", command).stdout
+        )
+        names = {name.rpartition("/")[2] for name in markers.find_marker(markers.read_files(laptop.home), SECRET)}
+        assert {"transcript", "file"} <= names
+        assert "erased: 1 session(s)" in laptop.oah("session", "erase", run["session_id"], "--yes")
+        assert markers.find_marker(markers.read_files(laptop.home), SECRET) == []
