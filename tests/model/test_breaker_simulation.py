@@ -132,6 +132,7 @@ def in_release(*values):
 def list_batches():
     """Yield a batch of 16 for each error code beside a free and a full peer, and some batches of 100."""
     quick = {("provider_error", "full peer"), ("provider_unavailable", "full peer"), ("agent_not_ready", "free peer")}
+    quick.add(("repository_failed", "full peer"))
     others = ("provider_error", "provider_context_too_long", "repository_failed", "setup_failed", "agent_not_ready")
     for case in itertools.product([*list_codes(lambda fault: fault.circuit), *others], FLEETS[1:3]):
         yield (pytest.param if case in quick else in_release)(*case, 16, 3, 20)
@@ -163,8 +164,38 @@ def test_rejected_key_is_named_and_its_backlog_follows_the_cure(play, fleet, run
     assert count_outside_failures(results.codes) <= (had_started + 5 if strategy is Strategy.FAIL else 3)
     assert ("rejected_key", "model-key") in results.problems
     assert (results.unexplained, results.blamed_workers) == (set(), set())
-    if strategy is not Strategy.FAIL:
-        assert count_longest_wait(results, since=workload.outages[0].end) <= MAX_LAG
+    assert count_longest_wait(results, since=workload.outages[0].end) <= MAX_LAG + runs * TICK
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+@pytest.mark.parametrize("code", ["provider_authentication", "provider_unavailable"])
+def test_fault_of_one_key_neither_blames_a_worker_nor_delays_another_key(play, code, strategy):
+    filling = backlog(3, name="long", seconds=10**6, is_background=True)
+    revoked = backlog(10, name="bad", key="revoked", at=TICK, is_background=True)
+    last = backlog(1, name="last", at=10, seconds=10**6, is_background=True)
+    jobs = backlog(3, name="good", at=40, seconds=60) + filling + revoked + last
+    outages = [Outage(codes=(code,), key="revoked")]
+    results = play(Workload(jobs=jobs, outages=outages, slots={"b": 4, "a": 4}, strategy=strategy), DEFAULT_DELAY)
+    assert (results.starts[:3], results.blamed_workers) == ([40] * 3, set())
+    assert {kind for kind, _ in results.problems} == {"rejected_key" if "auth" in code else "provider_outage"}
+
+
+def test_rejected_key_keeps_its_name_beside_a_broken_worker_which_is_named_after_the_cure(play):
+    outages = [Outage(worker="small"), Outage(end=200, codes=("provider_authentication",))]
+    results = play(Workload(jobs=backlog(24), outages=outages), DEFAULT_DELAY)
+    assert all(kinds == {"rejected_key"} for second, kinds in results.timeline if second <= 200)
+    assert min(start for start in results.starts if start >= 200) <= 200 + 60 + TICK
+    assert (results.blamed_workers, count_outside_failures(results.codes)) == ({"small"}, 3)
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_worker_whose_git_crashes_leaves_the_repository_to_a_full_peer_and_is_named(play, strategy):
+    jobs = backlog(14, at=70, seconds=30) + backlog(3, name="long", seconds=200)
+    outages = [Outage(codes=("repository_failed",), worker="only")]
+    workload = Workload(jobs=jobs, outages=outages, slots=PEER | ONE_WORKER, strategy=strategy, has_repository=True)
+    results = play(workload, DEFAULT_DELAY)
+    assert count_outside_failures(results.codes) <= 5
+    assert (results.blamed_workers, results.unexplained) == ({"only"}, set())
 
 
 def count_longest_wait(results, *, since):

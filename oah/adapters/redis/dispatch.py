@@ -265,7 +265,7 @@ def _decode_bound_session(session: str, lane: str) -> BoundSession:
 def _build_claim_call(request: ClaimRequest) -> ScriptCall:
     order = [(str(lane), ready_class.value) for lane, ready_class in request.order]
     fixed: list[Value] = [request.worker_id, request.request, as_ms(request.lease), request.counter, request.want]
-    avoided = [(str(each.lane), each.workspace_id, each.trial or "") for each in request.avoided]
+    avoided = [(str(each.lane), each.workspace_id, each.trial or "", " ".join(each.others)) for each in request.avoided]
     groups: dict[str, Items] = {"pick": order, "avoided": avoided}
     groups["barred"] = [(name, ready_class.value) for name, ready_class in request.barred]
     return ScriptCall("claim", [*fixed, request.suspect_place, request.resumes_only], groups)

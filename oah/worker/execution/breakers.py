@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
-from oah.core.model.dispatch.breaker import Circuit, CircuitKind, Failure
+from oah.core.model.dispatch.breaker import NO_DEPENDENCY, Circuit, CircuitKind, Failure, Host
 from oah.core.model.ids import WorkerId
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.runs.error_owners import Fault, Need, Owner, get_fault
@@ -16,7 +16,12 @@ from oah.core.model.runs.turn import Continue, Prompt, Turn
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.home import HomeMode
 from oah.core.policy.dispatch.breaker import Withdrawal, may_move
-from oah.core.policy.dispatch.circuits import find_provider_circuit, find_repository_circuit, find_worker_circuit
+from oah.core.policy.dispatch.circuits import (
+    find_provider_circuit,
+    find_repository_circuit,
+    find_worker_circuit,
+    name_dependency,
+)
 from oah.errors import OahError
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.protocol import Store
@@ -111,15 +116,16 @@ class Breakers:
         fault = get_fault(outcome.error.code) if outcome.error else None
         is_completed = outcome.status is RunStatus.COMPLETED
         is_tasks_failure = outcome.status is RunStatus.FAILED and fault and fault.owner is Owner.TASK
-        circuits: list[Circuit | None] = []
+        session = started.session
+        has_provider = reach is Reach.MODEL and not (fault and fault.circuit is CircuitKind.PROVIDER)
+        provider = self._find_circuit(session, CircuitKind.PROVIDER) if has_provider else None
+        repository = self._find_circuit(session, CircuitKind.REPOSITORY)
+        circuits = [each for each in (provider, repository if is_completed else None) if each]
         if reach is Reach.MODEL or ((is_completed or is_tasks_failure) and self._concerns_a_worker(started)):
-            circuits.append(find_worker_circuit(started.session, self.worker_id))
-        if reach is Reach.MODEL and not (fault and fault.circuit is CircuitKind.PROVIDER):
-            circuits.append(self._find_circuit(started.session, CircuitKind.PROVIDER))
-        if is_completed:
-            circuits.append(self._find_circuit(started.session, CircuitKind.REPOSITORY))
-        if any(circuits) and started.run.started_at is not None:
-            self.store.breakers.record_success(list(filter(None, circuits)), started.run.started_at)
+            used = [each for each in (provider, repository) if each]
+            circuits.append(find_worker_circuit(session, self.worker_id, used))
+        if circuits and started.run.started_at is not None:
+            self.store.breakers.record_success(circuits, started.run.started_at)
 
     def _concerns_a_worker(self, started: StartedRun) -> bool:
         """Return whether a success may close this worker's breaker or outdo a peer's.
@@ -138,20 +144,36 @@ class Breakers:
             withdrawal = self.programs.examine(started.session.lane.profile, error)
             if withdrawal is not Withdrawal.NONE:
                 return reach is Reach.NO_INPUT and self._move(started, withdrawal)
-        dependency = fault.circuit and self._find_circuit(started.session, fault.circuit)
-        if dependency and fault.circuit is CircuitKind.REPOSITORY and reach is Reach.NO_INPUT:
+        # An agent can damage its session's clone, so only the failure of the first clone is evidence.
+        is_failed_clone = fault.is_git_failure and reach is Reach.NO_INPUT and started.session.checkout is None
+        kind = CircuitKind.REPOSITORY if is_failed_clone else fault.circuit
+        dependency = self._find_circuit(started.session, kind) if kind else None
+        if dependency and kind is CircuitKind.REPOSITORY and reach is Reach.NO_INPUT:
             dependency = replace(dependency, secrets=dependency.secrets[:1])  # A clone uses no token for the API.
         is_moved = is_outdone = False
-        if _may_be_hosts_fault(fault, reach) and self.serving.use is None:  # A single-use worker has no history.
-            circuit = find_worker_circuit(started.session, self.worker_id)
-            circuit = replace(circuit, secrets=dependency.secrets) if dependency else circuit
-            failure = self._describe_failure(started, circuit, error, reach)
-            has_limit = bool(started.run.deadline_at or started.run.parent_run_id)
-            withdrawal, is_outdone = self.own.add_failure(failure, has_limit=has_limit)
-            is_moved = withdrawal is not Withdrawal.NONE and failure.is_repeatable and self._move(started, withdrawal)
-        if not dependency or is_outdone:
+        may_be_hosts_fault = dependency is not None if is_failed_clone else _may_be_hosts_fault(fault, reach)
+        if may_be_hosts_fault and self.serving.use is None:  # A single-use worker has no history.
+            is_moved, is_outdone = self._count_against_worker(started, dependency, error, reach)
+        if not dependency or fault.circuit is None or is_outdone:
             return is_moved
-        return self.store.breakers.record_failure(self._describe_failure(started, dependency, error, reach)) or is_moved
+        failure = self._describe_failure(started, dependency, error, reach)
+        return (
+            self.own.add_outside_failure(replace(failure, host=Host(self.worker_id, started.session.lane))) or is_moved
+        )
+
+    def _count_against_worker(
+        self, started: StartedRun, dependency: Circuit | None, error: RunError, reach: Reach
+    ) -> tuple[bool, bool]:
+        """Return whether the run moves to a peer, and whether a peer has succeeded with the same dependency."""
+        circuit = find_worker_circuit(started.session, self.worker_id, [dependency] if dependency else [])
+        failure = replace(
+            self._describe_failure(started, circuit, error, reach),
+            dependency=name_dependency(dependency) if dependency else NO_DEPENDENCY,
+        )
+        has_limit = bool(started.run.deadline_at or started.run.parent_run_id)
+        withdrawal, is_outdone = self.own.add_failure(failure, has_limit=has_limit)
+        is_moved = withdrawal is not Withdrawal.NONE and failure.is_repeatable and self._move(started, withdrawal)
+        return is_moved, is_outdone
 
     def _describe_failure(self, started: StartedRun, circuit: Circuit, error: RunError, reach: Reach) -> Failure:
         assert started.run.started_at is not None
@@ -182,6 +204,8 @@ class Breakers:
 
 def _may_be_hosts_fault(fault: Fault, reach: Reach) -> bool:
     """Return whether a failure precedes the task's work, so that a broken host would explain it."""
+    if fault.is_refusal:
+        return False
     if reach is Reach.NO_INPUT:
         return fault.circuit is not None or fault.owner is Owner.WORKER
     return reach is Reach.NO_RESPONSE and fault.circuit is not None

@@ -451,6 +451,13 @@ def test_claim_takes_only_the_trial_of_an_avoided_workspace(broker_driver: Broke
     assert rest == [each for each in sessions if each not in taken]
 
 
+def test_claim_takes_the_listed_sessions_of_an_avoided_workspace_in_their_order(broker_driver: BrokerDriver) -> None:
+    for session in ("s1", "s2", "s3", "s4", "s5"):
+        broker_driver.enqueue_run(session, ws="a")
+    reply = broker_driver.claim(want=5, avoided=(AvoidedRuns(LANE, "a", "s3", ("s5", "gone", "s2")),))
+    assert ([each.session_id for each in reply.sessions], reply.more_left) == (["s2", "s3", "s5"], False)
+
+
 def test_claim_passes_over_a_workspace_only_in_its_barred_classes(broker_driver: BrokerDriver) -> None:
     broker_driver.free("warm", broker_driver.take("warm", ws="a"), TargetPlacement.PARKED)
     for session, workspace in (("warm", "a"), ("s1", "a"), ("s2", "b")):

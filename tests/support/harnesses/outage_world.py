@@ -70,6 +70,7 @@ class Job:
     """
 
     session: str
+    key: str = "model-key"
     at: int = 0
     seconds: int = 12
     deadline: int | None = None
@@ -85,12 +86,13 @@ class Job:
 
 @dataclass(frozen=True, kw_only=True)
 class Outage:
-    """A period in which attempts fail with these codes in turn, on one worker or on all."""
+    """A period in which attempts fail with these codes in turn, on one worker or on all, and with one key or all."""
 
     start: int = 0
     end: float = math.inf
     codes: tuple[str, ...] = ("provider_unavailable",)
     worker: str | None = None
+    key: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -114,6 +116,7 @@ class Results:
         passed_over: The seconds at which the job was next in its session, and waited beside a free slot.
         unexplained: The jobs that were passed over without a breaker as their wait reason, or without its problem.
         problems: The kind and the culprit of each problem that was listed while a job was passed over.
+        timeline: The second of each inspection, and the kinds of its problems.
     """
 
     codes: list[str | None]
@@ -123,6 +126,7 @@ class Results:
     unexplained: set[str]
     problems: set[tuple[str, str]]
     blamed_workers: set[str]
+    timeline: list[tuple[int, set[str]]] = field(default_factory=list)
 
 
 class VirtualClock:
@@ -275,17 +279,18 @@ class OutageWorld:
             self.store.pauses.set_cap(ALL, self.workload.cap, by="test")
             sync_limits(self.store.pauses, self.store.access, self.broker, EPOCH)
         options = {"repository": {"url": "https://git.example/shop"}} if self.workload.has_repository else {}
-        for name in dict.fromkeys(job.session for job in self.workload.jobs):
-            self.store.sessions.create_session(session_value(name, options=options))
+        for name, key in {job.session: job.key for job in self.workload.jobs}.items():
+            self.store.sessions.create_session(session_value(name, options=options, env={"KEY": {"secret": key}}))
         for worker in self.workers:
             worker.report()
 
     def _inspect(self, waiting, results):
         """Read the problems and the wait reasons of the `waiting` runs, as an operator would."""
         store = self.store
-        problems = list_problems(store, self.broker, None, lease=LEASE)
+        problems = [each for each in list_problems(store, self.broker, None, lease=LEASE) if each.kind != "no_leader"]
         results.problems |= {(each.kind.value, each.culprit) for each in problems if waiting}
-        results.blamed_workers |= {each.culprit for each in problems if "Repair or replace" in each.summary}
+        results.blamed_workers |= {each.culprit for each in problems if each.kind == "broken_worker"}
+        results.timeline.append((self.second, {each.kind.value for each in problems}))
         runs = [self.driver.run(each) for each in waiting[:3] + waiting[-3:]]
         reasons = get_wait_reasons(store.wait_reasons, store.steps, lambda: read_dispatch_state(self.broker), runs)
         for run, reason in reasons.items():
@@ -320,7 +325,11 @@ class OutageWorld:
         if limit := find_passed_limit(started.run):
             return self.second, started, Outcome(RunStatus.TIMED_OUT, error=limit.error), Reach.NO_INPUT
         for outage in self.workload.outages:
-            if outage.start <= self.second < outage.end and outage.worker in (None, worker):
+            if (
+                outage.start <= self.second < outage.end
+                and outage.worker in (None, worker)
+                and outage.key in (None, job.key)
+            ):
                 return self._plan_failure(started, outage.codes[next(self._failures) % len(outage.codes)])
         end = self.second + job.seconds
         if job.deadline and end > job.at + job.deadline:

@@ -8,7 +8,12 @@ from oah.core.model.fleet.worker import WorkerReport, WorkerState
 from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.dispatch.breaker import add_failure
-from oah.core.policy.dispatch.circuits import find_provider_circuit, find_worker_circuit
+from oah.core.policy.dispatch.circuits import (
+    find_provider_circuit,
+    find_repository_circuit,
+    find_worker_circuit,
+    name_dependency,
+)
 from tests.support.samples.run_values import at
 
 LANE = Lane("default", "coder")
@@ -27,9 +32,19 @@ def failure_of(session, started_at, **fields):
     return Failure(session_id=session.id, started_at=started_at, **defaults | fields)
 
 
-def worker_failure(name, started_at, worker="w.1", **fields):
+def list_dependencies(session):
+    return list(filter(None, (find_provider_circuit(session, RULES), find_repository_circuit(session))))
+
+
+def worker_failure(name, started_at, worker="w.1", *, has_dependency=False, **fields):
+    """Return a crash of the agent program, or a failure to reach the session's git server or else its provider."""
     session = session_value(name, **fields)
-    return failure_of(session, started_at, circuit=find_worker_circuit(session, worker), code="agent_not_ready")
+    if not has_dependency:
+        return failure_of(session, started_at, circuit=find_worker_circuit(session, worker), code="agent_not_ready")
+    used = list_dependencies(session)[-1]
+    code = "repository_unreachable" if session.repository else "provider_unavailable"
+    circuit = find_worker_circuit(session, worker, [used])
+    return failure_of(session, started_at, circuit=circuit, code=code, dependency=name_dependency(used))
 
 
 def open_worker_breaker():

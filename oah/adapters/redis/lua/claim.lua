@@ -1,7 +1,7 @@
 -- purpose: Atomically pop sessions, lease them to the worker under a token and count them against their caps.
 -- args: worker request lease_ms:int counter:int want:int suspect_place:flag resumes_only:flag
 -- each pick: lane class
--- each avoided: lane workspace trial
+-- each avoided: lane workspace trial others
 -- each barred: workspace class
 -- repeatable: yes, a repeated request returns the sessions it already claimed
 -- over maxmemory: no

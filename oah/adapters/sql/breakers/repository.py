@@ -11,7 +11,13 @@ from typing import Any
 from sqlalchemy import ColumnElement, Connection, delete, exists, func, or_, select, text, union_all
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
-from oah.adapters.sql.breakers.comparison import is_in_lane, read_comparison
+from oah.adapters.sql.breakers.comparison import (
+    SAMPLE_SIZE,
+    filter_affected,
+    is_in_lane,
+    read_comparison,
+    read_sessions,
+)
 from oah.adapters.sql.breakers.holds import (
     apply_breakers,
     describe_candidate,
@@ -37,13 +43,13 @@ from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.access import bound_secrets, secrets
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers
-from oah.adapters.sql.schema.runs import ACTIVE, ELIGIBLE, run_steps, runs, session_owners, sessions
+from oah.adapters.sql.schema.runs import ACTIVE, ELIGIBLE, run_steps, runs, session_owners, sessions, workspaces
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, Failure
 from oah.core.model.ids import SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.step import StepKind
 from oah.core.model.sessions.session import HoldReason
 from oah.core.policy.dispatch import breaker as policy
-from oah.core.policy.dispatch.circuits import covers_session
+from oah.core.policy.dispatch.circuits import covers_session, find_dependency_traits
 from oah.core.policy.dispatch.worker_breaker import Comparison, find_comparable_start
 from oah.errors import NotFound
 
@@ -95,8 +101,10 @@ class BreakerRepository(Repository):
     def read_worker_breakers(self, worker_id: WorkerId) -> list[tuple[Breaker, Comparison]]:
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
-            own = (each for each in read_breakers(connection, IS_OPEN) if each.circuit.worker_id == worker_id)
-            return [(each, read_comparison(connection, each.circuit)) for each in own]
+            own = (
+                each for each in read_breakers(connection, IS_OPEN) if each.host and each.host.worker_id == worker_id
+            )
+            return [(each, read_comparison(connection, each)) for each in own]
 
     def close_breaker(self, breaker_id: str, workspace_id: WorkspaceId | None, *, by: str) -> None:
         require_storable(breaker=breaker_id)
@@ -177,7 +185,11 @@ def _write(connection: Connection, before: Breaker, after: Breaker | None, *, by
     subject = f"{circuit.subject} on worker {circuit.worker_id}" if circuit.worker_id else circuit.subject
     data = {"workspace_id": circuit.workspace_id, "cause": code, "subject": subject}
     write_audit_entries(connection, [build_audit_entry(by, f"breaker.{action}", circuit.id, data)])
-    log.warning("circuit breaker %s %s: %s for %s", circuit.id, action, code, subject)
+    workspace = connection.scalar(select(workspaces.c.name).filter_by(id=circuit.workspace_id))
+    secret = f" with the secret {' or '.join(circuit.secrets)}" if circuit.secrets else ""
+    log.warning(
+        "circuit breaker %s %s: %s for %s in workspace %s%s", circuit.id, action, code, subject, workspace, secret
+    )
 
 
 def _advance(connection: Connection, breaker: Breaker, timestamp: datetime) -> Breaker | None:
@@ -198,14 +210,16 @@ def _observe(connection: Connection, breaker: Breaker) -> policy.Observation:
         return policy.Observation()
     circuit = breaker.circuit
     pending = _read_pending_trials(connection, breaker.trials)
-    working = select(runs.c.worker_id).where(text(ACTIVE), _HAS_TOOL_CALL)
     if circuit.worker_id:
         own = (runs.c.worker_id == circuit.worker_id, runs.c.started_at >= breaker.since)
         peers = (runs.c.worker_id != circuit.worker_id, runs.c.started_at >= find_comparable_start(breaker))
-        of_lane = working.where(is_in_lane(circuit))
-        query = select(of_lane.where(*own).exists(), of_lane.where(*peers).exists())
-        is_working, is_peer_working = connection.execute(query).one()
-        return policy.Observation(pending_trials=pending, is_working=is_working, is_peer_working=is_peer_working)
+        of_peers = _read_working_traits(connection, breaker, *peers)
+        return policy.Observation(
+            pending_trials=pending,
+            is_working=any(circuit.traits <= each for each in _read_working_traits(connection, breaker, *own)),
+            peer_traits=frozenset().union(*of_peers) if of_peers else None,
+        )
+    working = select(runs.c.worker_id).where(text(ACTIVE), _HAS_TOOL_CALL)
     if circuit.kind is CircuitKind.REPOSITORY:  # A later run already has its clone.
         working = working.where(runs.c.position == 1)
     held_runs = count_held_runs(connection, circuit.id)
@@ -215,6 +229,16 @@ def _observe(connection: Connection, breaker: Breaker) -> policy.Observation:
         pending_trials=pending,
         is_working=bool(pending and connection.execute(working.where(runs.c.session_id.in_(pending))).first()),
     )
+
+
+def _read_working_traits(
+    connection: Connection, breaker: Breaker, *of_run: ColumnElement[bool]
+) -> list[frozenset[str]]:
+    """Return the dependencies with which each of these runs is working. Only a session's first run has cloned."""
+    query = select(runs.c.session_id, runs.c.position).where(text(ACTIVE), _HAS_TOOL_CALL, is_in_lane(breaker), *of_run)
+    positions = dict(connection.execute(query.order_by(runs.c.started_at.desc()).limit(SAMPLE_SIZE)).all())
+    found = read_sessions(connection, list(positions))
+    return [find_dependency_traits(breaker, each, with_repository=positions[each.id] == 1) for each in found]
 
 
 def _read_pending_trials(connection: Connection, trials: Sequence[SessionId]) -> frozenset[SessionId]:
@@ -230,10 +254,13 @@ def _read_pending_trials(connection: Connection, trials: Sequence[SessionId]) ->
 def _choose_trial(connection: Connection, breaker: Breaker) -> SessionId | None:
     if breaker.circuit.worker_id:
         has_owner = exists().where(session_owners.c.session_id == sessions.c.id)
-        is_waiting = is_in_lane(breaker.circuit, sessions.c.held == 0, ~IS_PAUSED, ~has_owner)
+        is_waiting = is_in_lane(breaker, sessions.c.held == 0, ~IS_PAUSED, ~has_owner)
     else:
         held = select(breaker_holds.c.session_id).where(breaker_holds.c.breaker_id == breaker.circuit.id, IS_HELD)
         is_waiting = runs.c.session_id.in_(held)
     query = select(runs.c.session_id).where(text(ELIGIBLE), is_waiting, runs.c.session_id.not_in(breaker.trials))
     order = (func.max(runs.c.attempt), func.min(runs.c.queued_at).desc(), runs.c.session_id.desc())
-    return connection.scalar(query.group_by(runs.c.session_id).order_by(*order).limit(1))
+    ranked = query.group_by(runs.c.session_id).order_by(*order)
+    if not breaker.circuit.worker_id:
+        return connection.scalar(ranked.limit(1))
+    return next(iter(filter_affected(connection, breaker, connection.scalars(ranked.limit(SAMPLE_SIZE)).all())), None)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import asdict
 from datetime import datetime
 from typing import Any
@@ -16,8 +16,9 @@ from oah.adapters.sql.db.rows import decode_holds
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.schema.fleet import breaker_holds, breakers, pauses
 from oah.adapters.sql.schema.runs import sessions
-from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind, TrialPlan
+from oah.core.model.dispatch.breaker import NO_DEPENDENCY, Breaker, Circuit, CircuitKind, Host, PeerSuccess, TrialPlan
 from oah.core.model.dispatch.group import GroupKind
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.problem import HeldRuns
 from oah.core.model.ids import SessionId
 from oah.core.model.sessions.backoff import Backoff, decode_backoff
@@ -97,12 +98,20 @@ def encode_breaker(breaker: Breaker) -> dict[str, Any]:
     plan = breaker.plan
     circuit = asdict(breaker.circuit) | {"traits": sorted(breaker.circuit.traits)}
     if breaker.circuit.worker_id:
+        circuit["dependency_traits"] = circuit["traits"]
         # Release 0.9.0 reads this as one unknown session's breaker, which holds nothing, is no problem and expires.
         circuit |= {"kind": CircuitKind.PROVIDER, "traits": [f"={breaker.circuit.worker_id}"]}
+    outdone = breaker.outdone
+    host = breaker.avoided_host
     evidence = {
         "failed_runs": breaker.failed_runs,
         "excused_runs": breaker.excused_runs,
-        "outdone_at": breaker.outdone_at and breaker.outdone_at.isoformat(),
+        "rejected_at": breaker.rejected_at and breaker.rejected_at.isoformat(),
+        "avoided_host": host and [host.worker_id, str(host.lane)],
+        "dependencies": breaker.dependencies,
+        "outdone_at": outdone and outdone.at.isoformat(),
+        "outdone_with": outdone and sorted(outdone.dependencies),
+        "is_confirmed": outdone and outdone.is_confirmed,
     }
     return {
         "id": circuit.pop("id"),
@@ -130,15 +139,29 @@ def _breaker_from_row(row: Any) -> Breaker:
         secrets=tuple(stored["secrets"]),
         variables=tuple(stored["variables"]),
         pushes=stored["pushes"],
-        traits=frozenset(() if worker_id else stored.get("traits", ())),
+        traits=frozenset(stored.get("dependency_traits" if worker_id else "traits", ())),
         worker_id=worker_id,
     )
+    host = stored.get("avoided_host")
     return Breaker(
         circuit=circuit,
         plan=row.next_trial_at and TrialPlan(row.next_trial_at, row.interval_us * MICROSECOND, tuple(row.session_ids)),
         max_delay=row.max_delay_us * MICROSECOND,
         failed_runs=tuple(stored.get("failed_runs", ())),
         excused_runs=tuple(stored.get("excused_runs", ())),
-        outdone_at=datetime.fromisoformat(stored["outdone_at"]) if stored.get("outdone_at") else None,
+        rejected_at=datetime.fromisoformat(stored["rejected_at"]) if stored.get("rejected_at") else None,
+        avoided_host=Host(host[0], Lane.parse(host[1])) if host else None,
+        dependencies=tuple(stored.get("dependencies", (NO_DEPENDENCY,))),
+        outdone=_decode_peer_success(stored, row.tried_at),
         **{name: getattr(row, name) for name in _PLAIN_FIELDS},
     )
+
+
+def _decode_peer_success(stored: Mapping[str, Any], tried_at: datetime) -> PeerSuccess | None:
+    """Read a peer's success. Release 0.10.0 stores only its time."""
+    if not stored.get("outdone_at"):
+        return None
+    at = datetime.fromisoformat(stored["outdone_at"])
+    if not stored.get("outdone_with"):
+        return PeerSuccess(at, is_confirmed=tried_at > at)
+    return PeerSuccess(at, frozenset(stored["outdone_with"]), is_confirmed=stored["is_confirmed"])

@@ -121,7 +121,7 @@ def _read_open_breakers(connection: Connection, workspace_id: WorkspaceId | None
             workspace=connection.execute(select(_name_workspace(each.circuit.workspace_id))).scalar_one(),
             held=read_held_runs(connection, each.circuit.id),
             failed=_read_failed_runs(connection, each.circuit),
-            comparison=read_comparison(connection, each.circuit) if each.circuit.worker_id else None,
+            comparison=read_comparison(connection, each) if each.circuit.worker_id else None,
         )
         for each in read_breakers(connection, IS_OPEN, _is_in(breakers.c.workspace_id, workspace_id))
     ]

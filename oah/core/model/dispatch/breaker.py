@@ -3,6 +3,8 @@
 A *circuit* is something that several sessions of one workspace depend on: a model provider with one key, a git server
 with one credential, or one worker. Its *breaker* counts consecutive failures. While the breaker is open, those sessions
 stay away from the circuit, except for *trials*. A program that cannot start at all has a `WorkerFault` instead.
+
+A worker may fail with only one *dependency*: one model or one repository, used with one credential.
 """
 
 from __future__ import annotations
@@ -15,6 +17,8 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkerId, WorkspaceId
 
 ANY_SESSION = "*"
+NO_DEPENDENCY = ""
+"""Stands for the dependency of a failure that names none, such as a crash of the agent program."""
 
 
 class CircuitKind(StrEnum):
@@ -39,6 +43,7 @@ class Circuit:
         pushes: Whether the session's runs push to the repository.
         traits: The session's ID and a digest of each of its variables, as `NAME=VALUE`. A breaker's circuit has the
             traits that all its failed sessions share, and the breaker covers only sessions that have them too.
+            The traits of a worker's circuit describe the dependencies that the attempt has used.
     """
 
     id: str
@@ -53,6 +58,14 @@ class Circuit:
     worker_id: WorkerId | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class Host:
+    """A worker, and the lane from which it has claimed a run."""
+
+    worker_id: WorkerId
+    lane: Lane
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failure:
     """An attempt that failed because of a circuit.
@@ -62,6 +75,8 @@ class Failure:
         is_repeatable: Whether the attempt had no effect, so that its run may return to the queue.
         follows_work: Whether a run needs the circuit only after its agent has worked, as for a push.
         max_delay: The longest time for which the breaker may delay a run.
+        dependency: For a worker's circuit, the dependency that has failed.
+        host: For an outside system's circuit, the worker that has made the attempt.
     """
 
     circuit: Circuit
@@ -72,6 +87,8 @@ class Failure:
     is_repeatable: bool
     follows_work: bool
     max_delay: timedelta
+    dependency: str = NO_DEPENDENCY
+    host: Host | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +98,18 @@ class TrialPlan:
     until: datetime
     interval: timedelta
     sessions: tuple[SessionId, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class PeerSuccess:
+    """The `dependencies` with which a worker fails and its peers have succeeded, for the first time `at`.
+
+    `is_confirmed` means that the worker has failed with one of them again, which an ended outage cannot explain.
+    """
+
+    at: datetime
+    dependencies: frozenset[str] = frozenset({NO_DEPENDENCY})
+    is_confirmed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,7 +125,10 @@ class Breaker:
         tried_at: The latest start of a failed attempt. A secret that has changed since then is untried.
         failed_runs: The latest runs that have failed.
         excused_runs: The runs that failed before the circuit's last success. If one fails again, that is its own fault.
-        outdone_at: The time at which another worker first succeeded with the work that this breaker's worker fails.
+        rejected_at: The latest start of an attempt whose credential was rejected, unless the secret has changed since.
+        avoided_host: The worker that leaves an outside system's next trial to a peer.
+        dependencies: The latest dependencies with which this breaker's worker has failed.
+        outdone: The success of other workers with the work that this breaker's worker fails.
     """
 
     circuit: Circuit
@@ -111,7 +143,16 @@ class Breaker:
     max_delay: timedelta
     failed_runs: tuple[RunId, ...] = ()
     excused_runs: tuple[RunId, ...] = ()
-    outdone_at: datetime | None = None
+    rejected_at: datetime | None = None
+    avoided_host: Host | None = None
+    dependencies: tuple[str, ...] = (NO_DEPENDENCY,)
+    outdone: PeerSuccess | None = None
+
+    @property
+    def host(self) -> Host | None:
+        """The worker that the breaker may keep from its runs, if any."""
+        worker_id = self.circuit.worker_id
+        return Host(worker_id, Lane.parse(self.circuit.scope)) if worker_id else self.avoided_host
 
     @property
     def is_open(self) -> bool:
@@ -139,8 +180,12 @@ class WorkerFault:
 
 @dataclass(frozen=True, slots=True)
 class AvoidedRuns:
-    """A workspace's sessions in a lane, of which a worker claims only `trial`: a session's ID, or `ANY_SESSION`."""
+    """A workspace's sessions in a lane, of which a worker claims only `trial` and `others`.
+
+    `trial` is a session's ID, or `ANY_SESSION`. `others` are ready sessions that do not use the failing dependency.
+    """
 
     lane: Lane
     workspace_id: WorkspaceId
     trial: str | None = None
+    others: tuple[SessionId, ...] = ()

@@ -42,6 +42,7 @@ class Fault:
         circuit: The outside system that the error names, and whose circuit breaker counts it. A code that a single
             request can cause has none.
         is_credential: Whether that system has refused the account, so that another secret can cure the error.
+        is_refusal: Whether the error is that system's answer to the account, which proves that the worker reaches it.
         is_transient: Whether the error usually passes without anybody's action.
         needs: The program whose broken installation causes the error.
         suspects_host: Whether a fault that the worker's preflight checks find, such as a full disk, causes the error.
@@ -50,6 +51,7 @@ class Fault:
     owner: Owner
     circuit: CircuitKind | None = None
     is_credential: bool = False
+    is_refusal: bool = False
     is_transient: bool = False
     needs: Need | None = None
     suspects_host: bool = False
@@ -58,6 +60,11 @@ class Fault:
     def is_platform(self) -> bool:
         """Whether the deployment's operator answers for the error, so that it counts against the objective."""
         return self.owner in (Owner.WORKER, Owner.DEPENDENCY)
+
+    @property
+    def is_git_failure(self) -> bool:
+        """Whether git has failed without naming a cause, so that the repository or the worker's git may be at fault."""
+        return self.owner is Owner.DEPENDENCY and self.needs is Need.GIT
 
 
 _CODES = {
@@ -82,14 +89,15 @@ _CODES = {
         secrets_key_missing secrets_key_wrong session_unrecoverable signing_failed start_timeout subagent_unfinished
         victims_uncertain worker_drained worker_lost worker_name_taken worker_silent worker_unreachable
     """,
-    Fault(Owner.DEPENDENCY, circuit=CircuitKind.PROVIDER, is_credential=True): """
+    Fault(Owner.DEPENDENCY, circuit=CircuitKind.PROVIDER, is_credential=True, is_refusal=True): """
         provider_authentication provider_quota
     """,
-    Fault(Owner.DEPENDENCY, circuit=CircuitKind.REPOSITORY, is_credential=True): "repository_authentication",
-    Fault(Owner.DEPENDENCY, circuit=CircuitKind.REPOSITORY, is_transient=True): "repository_unreachable",
-    Fault(Owner.DEPENDENCY, circuit=CircuitKind.PROVIDER, is_transient=True): """
-        provider_unavailable provider_rate_limit
+    Fault(Owner.DEPENDENCY, circuit=CircuitKind.REPOSITORY, is_credential=True, is_refusal=True): """
+        repository_authentication
     """,
+    Fault(Owner.DEPENDENCY, circuit=CircuitKind.REPOSITORY, is_transient=True): "repository_unreachable",
+    Fault(Owner.DEPENDENCY, circuit=CircuitKind.PROVIDER, is_transient=True): "provider_unavailable",
+    Fault(Owner.DEPENDENCY, circuit=CircuitKind.PROVIDER, is_refusal=True, is_transient=True): "provider_rate_limit",
     Fault(Owner.DEPENDENCY, circuit=CircuitKind.REPOSITORY): "repository_untrusted",
     Fault(Owner.DEPENDENCY, needs=Need.GIT): "repository_failed",
     Fault(Owner.DEPENDENCY): """

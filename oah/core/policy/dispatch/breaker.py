@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from enum import Enum, auto
 from itertools import takewhile
 
-from oah.core.model.dispatch.breaker import Breaker, Circuit, Failure, TrialPlan
+from oah.core.model.dispatch.breaker import NO_DEPENDENCY, Breaker, Circuit, Failure, Host, PeerSuccess, TrialPlan
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.model.ids import SessionId, WorkerId
@@ -27,10 +27,10 @@ MEMORY = timedelta(minutes=15)
 FREE_INTERVAL = timedelta(seconds=2)
 MAX_FREE_INTERVAL = timedelta(minutes=1)
 """The first trial starts at once. While failed runs can return to the queue, the interval doubles up to this limit."""
-COSTLY_INTERVAL = timedelta(minutes=2)
-COSTLY_FACTOR = 4
-"""Multiplies the interval after a trial whose run is lost, so that at most three trial runs fail in 30 minutes."""
+COSTLY_INTERVAL = timedelta(minutes=3)
+"""The interval of trials whose runs are lost. It never grows, because a lost run can be requeued."""
 _MAX_TRIALS = 20
+_MAX_DEPENDENCIES = 20
 _MAX_REMEMBERED_RUNS = 200
 
 
@@ -41,6 +41,7 @@ def add_failure(breaker: Breaker | None, failure: Failure, now: datetime) -> Bre
             breaker = None
         elif failure.run_id in breaker.excused_runs:
             return breaker
+    rejected_at = failure.started_at if get_fault(failure.code).is_credential else None
     if breaker is None or not breaker.failures:
         return Breaker(
             circuit=failure.circuit,
@@ -55,12 +56,15 @@ def add_failure(breaker: Breaker | None, failure: Failure, now: datetime) -> Bre
             max_delay=failure.max_delay,
             failed_runs=(failure.run_id,),
             excused_runs=breaker.excused_runs if breaker else (),
+            rejected_at=rejected_at,
+            dependencies=(failure.dependency,),
         )
+    dependencies = (*(each for each in breaker.dependencies if each != failure.dependency), failure.dependency)
     return replace(
         breaker,
         circuit=replace(breaker.circuit, traits=breaker.circuit.traits & failure.circuit.traits),
         plan=_plan_after_failure(breaker, failure, now),
-        code=failure.code,
+        code=breaker.code if breaker.rejected_at and not rejected_at else failure.code,
         is_general=breaker.is_general or failure.circuit.scope != breaker.circuit.scope,
         follows_work=breaker.follows_work and failure.follows_work,
         failures=breaker.failures + 1,
@@ -68,7 +72,28 @@ def add_failure(breaker: Breaker | None, failure: Failure, now: datetime) -> Bre
         tried_at=max(breaker.tried_at, failure.started_at),
         max_delay=failure.max_delay,
         failed_runs=(*breaker.failed_runs, failure.run_id)[-_MAX_REMEMBERED_RUNS:],
+        rejected_at=max(filter(None, (breaker.rejected_at, rejected_at)), default=None),
+        avoided_host=_choose_avoided_host(breaker, failure),
+        dependencies=dependencies[-_MAX_DEPENDENCIES:],
+        outdone=_confirm(breaker.outdone, failure),
     )
+
+
+def _choose_avoided_host(breaker: Breaker, failure: Failure) -> Host | None:
+    """Return the worker that leaves the next trial to a peer, which is usually the one that has failed last.
+
+    Every worker gets the same answer for a secret. A refusal therefore does not displace a worker that got no answer.
+    """
+    if not breaker.is_open and breaker.failures + 1 < FAILURES_TO_OPEN:
+        return None
+    is_same_everywhere = get_fault(failure.code).is_refusal and failure.circuit.secrets
+    return (breaker.avoided_host if is_same_everywhere else None) or failure.host
+
+
+def _confirm(outdone: PeerSuccess | None, failure: Failure) -> PeerSuccess | None:
+    if outdone and failure.dependency in outdone.dependencies and failure.started_at > outdone.at:
+        return replace(outdone, is_confirmed=True)
+    return outdone
 
 
 def _plan_after_failure(breaker: Breaker, failure: Failure, now: datetime) -> TrialPlan | None:
@@ -82,8 +107,9 @@ def _plan_after_failure(breaker: Breaker, failure: Failure, now: datetime) -> Tr
     if failure.is_repeatable:
         wait = min(plan.interval, MAX_FREE_INTERVAL)
         return TrialPlan(now + wait, wait, others)
-    wait = min(max(plan.interval, COSTLY_INTERVAL), failure.max_delay)
-    return TrialPlan(now + wait, min(COSTLY_FACTOR * wait, failure.max_delay), others)
+    wait = min(COSTLY_INTERVAL, failure.max_delay)
+    is_planned = failure.session_id in plan.sessions and plan.interval >= wait
+    return TrialPlan(plan.until if is_planned else max(plan.until, failure.started_at + wait), wait, others)
 
 
 def add_success(breaker: Breaker, circuits: Sequence[Circuit], started_at: datetime, now: datetime) -> Breaker | None:
@@ -97,10 +123,9 @@ def add_success(breaker: Breaker, circuits: Sequence[Circuit], started_at: datet
         return breaker
     if any(is_in_scope(breaker, each) for each in circuits):
         return _close(breaker, now)
-    is_peer = breaker.circuit.worker_id and any(
-        each.worker_id and each.scope == breaker.circuit.scope for each in circuits
-    )
-    return _mark_outdone(breaker, now) if is_peer else breaker
+    of_peers = [each for each in circuits if each.worker_id and each.scope == breaker.circuit.scope]
+    is_peer = breaker.circuit.worker_id and of_peers and of_peers[0].id != breaker.circuit.id
+    return _mark_outdone(breaker, of_peers[0].traits, now) if is_peer else breaker
 
 
 def _close(breaker: Breaker, now: datetime) -> Breaker | None:
@@ -108,14 +133,22 @@ def _close(breaker: Breaker, now: datetime) -> Breaker | None:
     if not (breaker.is_open or breaker.excused_runs):
         return None
     excused = (*breaker.excused_runs, *breaker.failed_runs)[-_MAX_REMEMBERED_RUNS:]
-    return replace(breaker, plan=None, failures=0, failed_at=now, failed_runs=(), excused_runs=excused, outdone_at=None)
+    evidence = replace(breaker, failed_runs=(), excused_runs=excused, rejected_at=None, avoided_host=None, outdone=None)
+    return replace(evidence, plan=None, failures=0, failed_at=now)
 
 
-def _mark_outdone(breaker: Breaker, now: datetime) -> Breaker:
-    """Record a peer's success. The worker's next trial is due at once, because a general outage may have ended."""
-    if breaker.plan is None or breaker.outdone_at:
+def _mark_outdone(breaker: Breaker, traits: frozenset[str], now: datetime) -> Breaker:
+    """Record a peer's success with the dependencies in `traits`, if the worker has failed with one of them.
+
+    The worker's next trial is then due at once, because a general outage may have ended.
+    """
+    shared = (traits | {NO_DEPENDENCY}).intersection(breaker.dependencies)
+    if breaker.plan is None or not shared:
         return breaker
-    return replace(breaker, outdone_at=now, plan=replace(breaker.plan, until=now))
+    if outdone := breaker.outdone:
+        known = outdone.dependencies.intersection(breaker.dependencies)
+        return replace(breaker, outdone=replace(outdone, dependencies=known | shared))
+    return replace(breaker, outdone=PeerSuccess(now, shared), plan=replace(breaker.plan, until=now))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -203,15 +236,16 @@ class Observation:
     Attributes:
         has_unheld_session: Whether a queued session will need the breaker later, for example after a pause.
         pending_trials: The trials that are active or can still start, unlike a cancelled or paused one.
-        is_working: Whether a trial is working, or any run that has started on the breaker's worker since its failures.
-        is_peer_working: Whether such a run is working on another worker.
+        is_working: Whether a trial is working, or any run with the failing dependency that has started on the
+            breaker's worker since its failures.
+        peer_traits: The dependencies of the runs that are working on other workers, or None if there is no such run.
     """
 
     held_runs: int = 0
     has_unheld_session: bool = False
     pending_trials: frozenset[SessionId] = frozenset()
     is_working: bool = False
-    is_peer_working: bool = False
+    peer_traits: frozenset[str] | None = None
     secret_changed_at: datetime | None = None
 
 
@@ -227,21 +261,28 @@ def advance(
         return _close(breaker, now)
     if _is_obsolete(breaker, seen, now):
         return None
-    if seen.is_peer_working:
-        breaker = _mark_outdone(breaker, now)
+    breaker = _add_evidence(breaker, seen, now)
     if breaker.plan is None:
         return breaker
-    plan = replace(breaker.plan, sessions=tuple(each for each in breaker.trials if each in seen.pending_trials))
+    plan = TrialPlan(  # Releases up to 0.10.0 stored longer intervals.
+        until=min(breaker.plan.until, now + COSTLY_INTERVAL),
+        interval=min(breaker.plan.interval, COSTLY_INTERVAL),
+        sessions=tuple(each for each in breaker.trials if each in seen.pending_trials),
+    )
     breaker = replace(breaker, plan=plan)
     changed_at = _find_untried_secret(breaker, seen)
     is_due = changed_at or now >= plan.until or (seen.held_runs == 1 and not plan.sessions)
     if not is_due or (session_id := choose_trial()) is None:
         return breaker
     if changed_at:  # The breaker stays open, because the value may be unchanged, as after a periodic sync.
-        breaker = replace(
-            breaker, tried_at=changed_at, plan=replace(plan, interval=min(plan.interval, COSTLY_INTERVAL))
-        )
+        breaker = replace(breaker, tried_at=changed_at)
     return begin_trial(breaker, session_id, now)
+
+
+def _add_evidence(breaker: Breaker, seen: Observation, now: datetime) -> Breaker:
+    if breaker.rejected_at and seen.secret_changed_at and seen.secret_changed_at > breaker.rejected_at:
+        breaker = replace(breaker, rejected_at=None)
+    return breaker if seen.peer_traits is None else _mark_outdone(breaker, seen.peer_traits, now)
 
 
 def _find_untried_secret(breaker: Breaker, seen: Observation) -> datetime | None:
@@ -251,12 +292,13 @@ def _find_untried_secret(breaker: Breaker, seen: Observation) -> datetime | None
 def _is_obsolete(breaker: Breaker, seen: Observation, now: datetime) -> bool:
     if breaker.circuit.worker_id:  # The worker may have ended, so a backlog does not keep its breaker.
         lifetime = MEMORY + (breaker.plan.interval if breaker.plan else timedelta(0))
-    elif get_fault(breaker.code).circuit is None:  # Release 0.9.0 also opened breakers for the catch-all codes.
+        is_misplaced = get_fault(breaker.code).is_refusal  # Release 0.10.0 counted these against workers.
+        return is_misplaced or now - breaker.failed_at >= lifetime
+    if get_fault(breaker.code).circuit is None:  # Release 0.9.0 also opened breakers for the catch-all codes.
         return True
-    elif seen.held_runs or seen.has_unheld_session:
+    if seen.held_runs or seen.has_unheld_session:
         return False
-    else:
-        lifetime = timedelta.max if seen.pending_trials else MEMORY
+    lifetime = timedelta.max if seen.pending_trials else MEMORY
     return _find_untried_secret(breaker, seen) is not None or now - breaker.failed_at >= lifetime
 
 

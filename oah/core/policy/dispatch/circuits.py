@@ -43,8 +43,13 @@ def find_provider_circuit(session: Session, rules: ProviderRules) -> Circuit:
 
 def find_repository_circuit(session: Session) -> Circuit | None:
     """Return the circuit of the session's git server, unless its runs can complete without that server."""
+    needs_server = session.checkout is None or session.options.get("auto_publish")
+    return _build_repository_circuit(session) if needs_server else None
+
+
+def _build_repository_circuit(session: Session) -> Circuit | None:
     repository = session.repository
-    if repository is None or not (session.checkout is None or session.options.get("auto_publish")):
+    if repository is None:
         return None
     try:
         address = repository.address.host if repository.secret else repository.url
@@ -62,24 +67,54 @@ def find_repository_circuit(session: Session) -> Circuit | None:
     )
 
 
-def find_worker_circuit(session: Session, worker_id: WorkerId) -> Circuit:
-    """Return the circuit of a worker, which all the sessions of one workspace and lane share."""
+def find_worker_circuit(session: Session, worker_id: WorkerId, used: Sequence[Circuit] = ()) -> Circuit:
+    """Return the circuit of a worker, which the sessions of one workspace and lane share.
+
+    `used` has the circuits of the outside systems with which the attempt has succeeded, or the one that has failed.
+    """
     return Circuit(
         id=_digest(CircuitKind.WORKER, session.workspace_id, str(session.lane), worker_id),
         kind=CircuitKind.WORKER,
         workspace_id=session.workspace_id,
         subject=session.lane.profile,
         scope=str(session.lane),
+        variables=tuple(name for each in used for name in each.variables),
+        traits=_list_dependency_traits(used),
         worker_id=worker_id,
     )
+
+
+def name_dependency(circuit: Circuit) -> str:
+    """Return the name of the model or the repository, with its credential, that an outside system's circuit uses."""
+    return _digest(circuit.id, circuit.scope)
+
+
+def _list_dependency_traits(used: Iterable[Circuit | None]) -> frozenset[str]:
+    """Describe each dependency at three widths, so that failures with different ones still share what is alike."""
+    return frozenset(trait for each in used if each for trait in (each.kind.value, each.id, name_dependency(each)))
+
+
+def find_dependency_traits(breaker: Breaker, session: Session, *, with_repository: bool = True) -> frozenset[str]:
+    """Return the traits of a session's dependencies, for a comparison with those of a worker's breaker."""
+    provider = _build_provider_circuit(session, breaker.circuit.variables, ())
+    return _list_dependency_traits((provider, _build_repository_circuit(session) if with_repository else None))
+
+
+def shares_fault(breaker: Breaker, session: Session) -> bool:
+    """Return whether a session of the lane of a breaker's host uses what has failed there."""
+    if breaker.circuit.worker_id:
+        return breaker.circuit.traits <= find_dependency_traits(breaker, session)
+    return covers_session(breaker, session)
 
 
 def is_in_scope(breaker: Breaker, circuit: Circuit) -> bool:
     """Return whether a breaker applies to a session. `circuit` describes that session's use of an outside system.
 
     The circuit IDs must match. So must the scopes, unless the breaker is general. A breaker for a fault that follows
-    the agent's work applies only to sessions that push.
+    the agent's work applies only to sessions that push, and a worker's breaker only to those with its dependency.
     """
+    if breaker.circuit.worker_id:
+        return circuit.id == breaker.circuit.id and breaker.circuit.traits <= circuit.traits
     if breaker.follows_work and not circuit.pushes:
         return False
     return circuit.id == breaker.circuit.id and (breaker.is_general or circuit.scope == breaker.circuit.scope)

@@ -97,7 +97,8 @@ class Endings:
     @property
     def may_be_workers_fault(self) -> bool:
         """Whether a broken worker can cause this ending. A missing tool also fails a caller's setup command."""
-        return self.code is not None and (self.lacked_command or get_fault(self.code).owner is not Owner.TASK)
+        fault = get_fault(self.code)
+        return self.code is not None and not fault.is_refusal and (self.lacked_command or fault.owner is not Owner.TASK)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -258,23 +259,29 @@ def find_worker_problems(workers: Iterable[WorkerReport]) -> Iterator[DetectedPr
 
 
 def _describe_worker_breaker(breaker: Breaker, worker: str, workspace: str) -> DetectedProblem:
+    """Describe a broken worker, or the wait beside a worker that no peer has yet shown to be at fault."""
     circuit = breaker.circuit
     filters = ["--worker", worker, "--workspace", workspace, "--agent", circuit.subject, "--error-code", breaker.code]
-    verdict = "Its peers do not. Repair or replace it" if is_workers_fault(breaker) else "Its peers have no free slot"
-    return DetectedProblem(
+    pool = Lane.parse(circuit.scope).pool
+    facts = (
+        f"worker {worker} fails the runs of {circuit.subject} in workspace {workspace} with {breaker.code}, "
+        f"so circuit breaker {circuit.id} gives it only trials"
+    )
+    problem = DetectedProblem(
         kind=ProblemKind.BROKEN_WORKER,
         cause=breaker.code,
         culprit=worker,
         workspace=workspace,
-        pool=Lane.parse(circuit.scope).pool,
+        pool=pool,
         since=breaker.since,
         runs=breaker.failures,
-        summary=(
-            f"worker {worker} fails the runs of {circuit.subject} in workspace {workspace} with {breaker.code}, "
-            f"so circuit breaker {circuit.id} gives it only trials. {verdict}"
-        ),
+        summary=f"{facts}. Its peers do not. Repair or replace it",
         commands=(format_command("worker", "uncordon", worker), _format_requeue(filters, breaker.since)),
     )
+    if is_workers_fault(breaker):
+        return problem
+    summary = f"{facts}. Its peers have no free slot, so it is not known whether the worker or the work is at fault"
+    return replace(problem, kind=ProblemKind.LONG_WAITS, cause="circuit_open", culprit=pool, summary=summary)
 
 
 def find_failures(

@@ -29,7 +29,7 @@ class BreakerStore(Protocol):
         ...
 
     def read_worker_breakers(self, worker_id: WorkerId) -> list[tuple[Breaker, Comparison]]:
-        """Return a worker's open breakers, each with the state of the work that it covers."""
+        """Return the open breakers whose host is this worker, each with the state of the work that it covers."""
         ...
 
     def close_breaker(self, breaker_id: str, workspace_id: WorkspaceId | None, *, by: str) -> None:

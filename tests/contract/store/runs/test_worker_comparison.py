@@ -94,10 +94,27 @@ def test_start_says_whether_the_workspace_has_an_open_breaker(worker, store_driv
 def test_working_agent_closes_its_workers_breaker_and_outdoes_a_peers(worker, store_driver, name, evidence):
     worker.queue("x")
     started = store_driver.start("x", worker=name)
-    assert worker.read()[0].outdone_at is None
+    assert worker.read()[0].outdone is None
     if evidence == "tool call":
         store_driver.store.steps.begin_step(RunCaller(started.run.id), NewStep(StepKind.TOOL, "Bash"))
     else:
         worker.breakers.record_success([find_worker_circuit(started.session, name)], started.run.started_at)
     breaker, _ = worker.read()
-    assert breaker is None if name == "w.1" else breaker.outdone_at
+    assert breaker is None if name == "w.1" else breaker.outdone
+
+
+def test_breaker_of_one_dependency_lists_the_other_sessions_and_ignores_their_success(worker, store_driver):
+    other = {"env": {"KEY": {"secret": "other"}}}
+    worker.breakers.close_breaker(worker.read()[0].circuit.id, None, by="test")
+    worker.open("w.1", has_dependency=True)
+    for name, session in (("same", {}), ("other", other), ("w.1", other), ("peer.1", other)):
+        worker.queue(name, session)
+    for name in ("w.1", "peer.1"):
+        started = store_driver.start(name, worker=name)
+        store_driver.store.steps.begin_step(RunCaller(started.run.id), NewStep(StepKind.TOOL, "Bash"))
+    breaker, seen = worker.read()
+    assert (breaker.trials, breaker.outdone, seen.others, seen.trying) == (("same",), None, ("other",), set())
+    started = store_driver.start("same", worker="peer.1")
+    store_driver.store.steps.begin_step(RunCaller(started.run.id), NewStep(StepKind.TOOL, "Bash"))
+    breaker, seen = worker.read()
+    assert (breaker.outdone.dependencies, seen.has_waiting_run) == (set(breaker.dependencies), False)

@@ -24,21 +24,33 @@ local function limits_of(ws)
   return tonumber(limits[ws][1] or nil) or 1, tonumber(limits[ws][2] or nil)
 end
 
--- The only session that the worker may claim of each workspace that it avoids: an ID, '*' for any, or '' for none.
-local trials = {}
-for lane, ws, trial in each_avoided() do trials[lane .. ' ' .. ws] = trial end
+-- Of a workspace that it avoids, the worker may claim one trial (an ID, '*' for any, or '' for none) and a list of others.
+local avoided = {}
+for lane, ws, trial, others in each_avoided() do avoided[lane .. ' ' .. ws] = {trial = trial, others = others} end
+
+local function first_allowed(lane, class, ws, rule)
+  local first, lowest
+  for sid in string.gmatch(rule.trial .. ' ' .. rule.others, '%S+') do
+    local score = tonumber(call('ZSCORE', key_ready(lane, class, ws), sid) or nil)
+    if score and (not first or score < lowest) then first, lowest = sid, score end
+  end
+  return first
+end
 
 local function is_avoided(lane, class, ws)
-  local trial = trials[lane .. ' ' .. ws]
-  return trial and trial ~= '*' and not call('ZSCORE', key_ready(lane, class, ws), trial)
+  local rule = avoided[lane .. ' ' .. ws]
+  return rule and rule.trial ~= '*' and not first_allowed(lane, class, ws, rule)
 end
 
 local function pop_ready(lane, class, ws)
-  local trial = trials[lane .. ' ' .. ws]
-  if trial then trials[lane .. ' ' .. ws] = '' end
-  if not trial or trial == '*' then return call('ZPOPMIN', key_ready(lane, class, ws))[1] end
-  call('ZREM', key_ready(lane, class, ws), trial)
-  return trial
+  local rule = avoided[lane .. ' ' .. ws]
+  if rule and rule.trial ~= '*' then
+    local sid = first_allowed(lane, class, ws, rule)
+    call('ZREM', key_ready(lane, class, ws), sid)
+    return sid
+  end
+  if rule then rule.trial = '' end
+  return call('ZPOPMIN', key_ready(lane, class, ws))[1]
 end
 
 -- Claim the workspace's first ready session. Return false if there is none, the entry is stale or the workspace is

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.model.dispatch.breaker import TrialPlan, WorkerFault
+from oah.core.model.dispatch.breaker import Host, PeerSuccess, TrialPlan, WorkerFault
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerState, WorkerUse
 from oah.core.model.providers.provider_error import ProviderError
@@ -228,10 +228,10 @@ def test_leader_advances_a_breaker(breaker, seen, second, trials):
     assert (GONE if after is None else after.trials if after.is_open else CLOSED) == trials
 
 
-def test_secret_that_was_set_gets_one_trial_and_shortens_the_wait():
+def test_secret_that_was_set_gets_one_trial():
     seen = {**BACKLOG, "pending_trials": {"next"}, "secret_changed_at": at(1)}
     trying = advance(replace(OPEN, plan=TrialPlan(at(1800), DELAY)), 2, **seen)
-    assert trying.plan == TrialPlan(at(122), policy.COSTLY_INTERVAL, ("next",))
+    assert trying.plan == TrialPlan(at(182), policy.COSTLY_INTERVAL, ("next",))
     assert advance(trying, 3, **seen) == trying
 
 
@@ -258,7 +258,8 @@ def test_failed_trial_leaves_the_other_trials_running(is_repeatable):
 
 def test_closed_breaker_keeps_only_the_runs_that_it_excuses():
     closed = replace(OPEN, plan=None, failures=0, failed_at=at(9), failed_runs=(), excused_runs=OPEN.failed_runs)
-    assert advance(replace(TRYING, outdone_at=at(1)), 9, is_working=True) == closed
+    trying = replace(TRYING, outdone=PeerSuccess(at(1)), avoided_host=Host("w.1", LANE))
+    assert advance(trying, 9, is_working=True) == replace(closed, rejected_at=None)
 
 
 def test_repository_circuit_has_the_id_that_earlier_releases_stored():
@@ -268,9 +269,9 @@ def test_repository_circuit_has_the_id_that_earlier_releases_stored():
 
 
 @pytest.mark.parametrize(
-    ("is_repeatable", "starts"), [(False, [0, 120, 600]), (True, [0, 4, 12, 28, *range(60, 1800, 60)])]
+    ("is_repeatable", "starts"), [(False, [*range(0, 1800, 180)]), (True, [0, 4, 12, 28, *range(60, 1800, 60)])]
 )
-def test_trials_that_cost_a_run_are_rare(is_repeatable, starts):
+def test_trials_are_at_most_three_minutes_apart(is_repeatable, starts):
     breaker = fail("a", "b", "c", is_repeatable=is_repeatable)
     found = []
     for second in range(1800):
@@ -281,7 +282,7 @@ def test_trials_that_cost_a_run_are_rare(is_repeatable, starts):
     assert found == starts
 
 
-@pytest.mark.parametrize(("first", "second", "wait"), [(True, False, 120), (False, True, 60)])
+@pytest.mark.parametrize(("first", "second", "wait"), [(True, False, 180), (False, True, 60)])
 def test_latest_failure_decides_how_costly_the_next_trial_is(first, second, wait):
     trying = policy.begin_trial(fail("a", "b", "c", is_repeatable=first), "trial", at(0))
     assert fail("trial", breaker=trying, is_repeatable=second).plan.until == at(wait)
@@ -360,11 +361,51 @@ def test_breaker_has_the_facts_of_its_latest_failure():
         follows_work=False,
         failed_at=at(5),
         tried_at=at(5),
+        rejected_at=at(5),
         failed_runs=("run_a", "run_b", "run_c"),
     )
     assert opened == expected
-    later = fail("d", breaker=opened, second=5, code="provider_unavailable", max_delay=2 * DELAY)
-    assert (later.code, later.max_delay) == ("provider_unavailable", 2 * DELAY)
+    later = fail("d", breaker=opened, second=5, code="provider_quota", max_delay=2 * DELAY)
+    assert (later.code, later.max_delay) == ("provider_quota", 2 * DELAY)
+
+
+@pytest.mark.parametrize(
+    ("changed", "code"),
+    [(None, "provider_authentication"), (0, "provider_authentication"), (1, "provider_unavailable")],
+)
+def test_rejected_key_stays_the_cause_until_the_secret_changes(changed, code):
+    breaker = fail("d", breaker=OPEN, second=2, code="provider_unavailable")
+    assert breaker.code == "provider_authentication"
+    breaker = advance(breaker, 3, **BACKLOG, secret_changed_at=None if changed is None else at(changed))
+    assert fail("e", breaker=breaker, second=4, code="provider_unavailable").code == code
+
+
+def test_slow_failure_does_not_put_off_the_next_trial():
+    trying = policy.begin_trial(fail("a", "b", "c", is_repeatable=False), "trial", at(0))
+    failure = failure_of(session_value("trial"), at(5), is_repeatable=False)
+    assert policy.add_failure(trying, failure, at(170)).plan == TrialPlan(at(180), policy.COSTLY_INTERVAL)
+
+
+def test_long_interval_of_an_earlier_release_is_shortened():
+    stored = replace(OPEN, plan=TrialPlan(at(1800), DELAY))
+    assert advance(stored, 1, **BACKLOG).plan == TrialPlan(at(181), policy.COSTLY_INTERVAL)
+
+
+@pytest.mark.parametrize(
+    ("code", "session", "avoided"),
+    [
+        ("provider_unavailable", {}, "second.1"),
+        ("provider_authentication", {}, "first.1"),
+        ("provider_authentication", {"env": {}}, "second.1"),
+    ],
+    ids=["no answer", "refused secret", "refused login of the worker"],
+)
+def test_trial_avoids_the_last_worker_whose_failure_may_be_its_own(code, session, avoided):
+    first = {"host": Host("first.1", LANE), "session": session}
+    assert fail("a", "b", **first).host is None
+    opened = fail("a", "b", "c", **first)
+    assert opened.host == first["host"]
+    assert fail("d", breaker=opened, code=code, host=Host("second.1", LANE), session=session).host.worker_id == avoided
 
 
 def test_circuit_does_not_depend_on_the_order_of_variables():

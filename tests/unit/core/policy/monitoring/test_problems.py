@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from oah.core.model.dispatch.breaker import PeerSuccess
 from oah.core.model.fleet.problem import HeldRuns
 from oah.core.policy.dispatch.breaker import add_failure
 from oah.core.policy.dispatch.worker_breaker import Comparison
@@ -35,6 +36,7 @@ def ended(worker, runs, code=None, **fields):
         ([ended("a", 5, "repository_not_found")], []),
         ([ended("a", 9, KEY, workspace="shop")], []),
         ([ended("a", 9, KEY)], [("failing_pool", "default")]),
+        ([ended("a", 9, KEY), ended("b", 9)], [("failing_pool", "default")]),
     ],
 )
 def test_failures_name_one_culprit(endings, expected):
@@ -43,15 +45,24 @@ def test_failures_name_one_culprit(endings, expected):
     assert [(each.kind, each.culprit) for each in found] == expected
 
 
+OUTDONE = {"outdone": PeerSuccess(at(1))}
+CONFIRMED = {"outdone": PeerSuccess(at(1), is_confirmed=True)}
+CLONE = {"code": "repository_failed"}
+BROKEN = ("broken_worker", "repair")
+UNDECIDED = ("long_waits", "not known")
+
+
 @pytest.mark.parametrize(
     ("fields", "peer", "has_waiting_run", "is_alive", "verdict"),
     [
         ({}, {}, True, True, None),
-        ({"outdone_at": at(1)}, {"busy": 4}, False, True, None),
-        ({"outdone_at": at(1)}, {"busy": 4}, True, True, "no free slot"),
-        ({"outdone_at": at(-1)}, {}, False, True, "Repair or replace it"),
-        ({"outdone_at": at(-1)}, {}, False, False, None),
-        ({"outdone_at": at(-1)}, {"cordoned": True}, True, True, None),
+        (OUTDONE, {"busy": 4}, False, True, None),
+        (OUTDONE, {"busy": 4}, True, True, UNDECIDED),
+        (CLONE, {"busy": 4}, True, True, UNDECIDED),
+        (CLONE | OUTDONE, {}, False, True, BROKEN),
+        (CONFIRMED, {}, False, True, BROKEN),
+        (CONFIRMED, {}, False, False, None),
+        (CONFIRMED, {"cordoned": True}, True, True, None),
     ],
 )
 def test_workers_breaker_is_a_problem_if_it_is_at_fault_or_delays_runs(
@@ -60,9 +71,11 @@ def test_workers_breaker_is_a_problem_if_it_is_at_fault_or_delays_runs(
     seen = Comparison(now=at(2), failing={"w.1"}, has_waiting_run=has_waiting_run)
     found = problems.OpenBreaker(breaker=replace(open_worker_breaker(), **fields), workspace="shop", comparison=seen)
     assert found.is_problem([worker_value(**peer), *[worker_value("w")] * is_alive]) is bool(verdict)
-    problem = problems.describe_breaker(found, at(2))
-    assert (problem.kind, problem.culprit, problem.commands[0]) == ("broken_worker", "w", "oah worker uncordon w")
-    assert problem.summary.endswith(verdict or "")
+    if verdict:
+        problem = problems.describe_breaker(found, at(2))
+        culprit = "w" if verdict is BROKEN else "default"
+        assert (problem.kind, problem.culprit, problem.commands[0]) == (verdict[0], culprit, "oah worker uncordon w")
+        assert verdict[1] in problem.summary.lower()
 
 
 def test_incident_of_a_breaker_spans_its_reopenings_and_codes_and_shows_its_hold():
