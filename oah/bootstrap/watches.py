@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 from oah.adapters.forge.client import ForgeClient
-from oah.adapters.forge.projects.factory import HttpProjects
+from oah.adapters.forge.project_factory import HttpProjects
 from oah.adapters.system.cipher import sign_rs256
 from oah.bootstrap.resources import ProcessResources, load_admission_rules
 from oah.controller.config import ControllerConfig

@@ -10,7 +10,7 @@ import os
 import pytest
 
 from oah.adapters.forge.client import ForgeClient
-from oah.adapters.forge.projects.factory import HttpProjects
+from oah.adapters.forge.project_factory import HttpProjects
 from oah.core.model.watches.forge import ItemKind, ItemRef
 from oah.core.model.watches.review import DiffLine, LineComment
 from tests.support import eventually

@@ -122,6 +122,40 @@ def test_dismissal_changes_no_comment_of_a_review(repo, project, state):
     assert len(before) == 2 and project.read_item(ref(pull)).comments == before
 
 
+def list_review(repo, pull):
+    return HttpForge(sign=None).list_comments(parse_git_url(repo.url), TOKEN, pull.url)
+
+
+@pytest.mark.parametrize(("is_public", "texts"), [(False, ["Stranger", "Writer", "Line"]), (True, ["Writer", "Line"])])
+def test_review_file_has_only_writers_comments_where_anybody_can_comment(forge, repo, is_public, texts):
+    repo.is_public, forge.forbidden = is_public, "/user$"
+    pull = repo.open(branch="oah/s")
+    repo.comment(pull, "Stranger", by="eve")
+    repo.comment(pull, "Writer")
+    repo.review(pull, "Unsent", state="pending")
+    repo.review(pull, lines=[("a.py", 4, "Line")])
+    found = list_review(repo, pull)
+    assert ([each.text for each in found], found[-1].place, found[-1].author) == (texts, "a.py:4", "ann")
+
+
+@pytest.mark.parametrize("access", ["gitlab"])
+def test_review_file_of_an_internal_project_has_the_unresolved_notes_of_writers(repo):
+    repo.visibility = "internal"
+    pull = repo.open(branch="oah/s")
+    repo.comment(pull, "Stranger", by="eve")
+    repo.review(pull, "Open", [("a.py", 4, "Done")]).lines[0].resolved = True
+    assert [each.text for each in list_review(repo, pull)] == ["Open"]
+
+
+@pytest.mark.parametrize("access", ["gitea"])
+def test_review_file_has_official_reviewers_if_the_token_may_not_read_permissions(repo):
+    repo.is_public, repo.rights = True, "write"
+    pull = repo.open(branch="oah/s")
+    repo.review(pull, "Stranger", by="eve")
+    repo.review(pull, "Official")
+    assert [each.text for each in list_review(repo, pull)] == ["Official"]
+
+
 @pytest.mark.parametrize("access", ["gitlab"])
 @pytest.mark.parametrize("hidden", [1, 100])
 def test_page_with_hidden_notes_is_not_the_last(repo, project, hidden):
@@ -129,8 +163,7 @@ def test_page_with_hidden_notes_is_not_the_last(repo, project, hidden):
     for number in range(100):
         repo.mention_privately(pull) if number < hidden else repo.comment(pull, "Hello")
     repo.comment(pull, "Last")
-    listed = HttpForge(sign=None).list_comments(parse_git_url(repo.url), TOKEN, pull.url)
-    for comments in (project.read_item(ref(pull)).comments, listed):
+    for comments in (project.read_item(ref(pull)).comments, list_review(repo, pull)):
         assert [each.text for each in comments] == ["Hello"] * (100 - hidden) + ["Last"]
 
 

@@ -10,18 +10,21 @@ import itertools
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any, Literal
+from typing import Any
 from urllib.parse import quote, urlencode
 
-from oah.adapters.forge import comments
 from oah.adapters.forge.client import ForgeClient, ForgeRefusal
 from oah.adapters.forge.github_app import AppTokens, Signer
-from oah.adapters.forge.paging import list_entries
+from oah.adapters.forge.projects.api import ProjectApi, TokenMemory, checked, format_time
+from oah.adapters.forge.projects.gitea import GiteaProject
+from oah.adapters.forge.projects.kinds import ForgeKind, open_project
 from oah.core.model.repositories.branches import PullRequestState, ReviewComment
+from oah.core.model.watches.forge import ItemKind, ItemRef, Person
 from oah.core.parsing.git_url import GitUrl
 from oah.core.policy.repositories.change_texts import revise
 from oah.core.policy.repositories.publishing import reports_failure, with_status
 from oah.errors import AgentError
+from oah.ports.forge_projects import Project
 from oah.ports.repositories import ExistingPullRequest, PullRequest, RetryLater
 
 _MAX_PAGES = 200
@@ -37,7 +40,7 @@ _DRAFT_PREFIXES = {"gitea": "WIP: ", "gitlab": "Draft: ", "github": ""}
 class ForgeApi:
     """The API of one repository, with the names that differ between servers."""
 
-    kind: Literal["github", "gitea", "gitlab"]
+    kind: ForgeKind
     url: str
     collection: str = "pulls"
     head: str = "head"
@@ -47,6 +50,11 @@ class ForgeApi:
     link: str = "html_url"
     update_method: str = "PATCH"
     owner: str = ""
+
+    @property
+    def root(self) -> str:
+        """The address below which all of the server's API lies."""
+        return self.url.rsplit("/", 2 if self.kind == "gitlab" else 3)[0]
 
 
 def list_candidate_apis(repository: GitUrl) -> list[ForgeApi]:
@@ -137,20 +145,33 @@ class HttpForge:
         except (LookupError, TypeError):
             raise AgentError(f"the server did not describe {url}", code="pull_request_failed") from None
 
+    @checked
     def list_comments(self, repository: GitUrl, token: str, url: str) -> list[ReviewComment]:
-        api, number = self.detect(repository, token), quote(url.rstrip("/").rpartition("/")[2], safe="")
-        read = {"github": comments.read_github, "gitea": comments.read_gitea, "gitlab": comments.read_gitlab}[api.kind]
-        source = comments.Source(
-            get=lambda path: self._client.call(token, "GET", f"{api.url}/{path}"),
-            pages=lambda path: list_entries(self._client, token, f"{api.url}/{path}", is_gitea=api.kind == "gitea"),
+        """Return the unresolved comments. Where anybody can comment, only those of writers reach the agent."""
+        found = self.detect(repository, token)
+        api = ProjectApi(
+            client=self._client,
+            url=found.url,
+            root=found.root,
+            page=f"{repository.origin}/{repository.path}",
+            token=token,
+            memory=TokenMemory(),
+            may_read_account=False,
         )
-        try:
-            about = self._client.call(token, "GET", api.url)  # The repository may have become public.
-            is_private = about.get("private") is True or about.get("visibility") == "private"
-            found = read(source, number, is_private=is_private)
-            return sorted((each for each in found if each.text.strip()), key=lambda each: each.written_at)
-        except (LookupError, TypeError, AttributeError, ValueError):
-            raise AgentError(f"the server did not list the comments of {url}", code="pull_request_failed") from None
+        project = open_project(found.kind, api)
+        ref = ItemRef(ItemKind.PULL_REQUEST, int(url.rstrip("/").rpartition("/")[2]))
+        if (item := project.read_item(ref)) is None:
+            raise AgentError(f"the server does not show {url}", code="pull_request_failed")
+        comments = [each for each in item.comments if each.text.strip() and not each.is_resolved]
+        authors = {each.author for each in comments}
+        trusted = authors if not authors or api.is_private() else _find_writers(project, ref, authors)
+        return [
+            ReviewComment(
+                author=each.author.login, written_at=format_time(each.created_at), text=each.text, place=each.place
+            )
+            for each in comments
+            if each.author in trusted
+        ]
 
     def update(self, request: PullRequest) -> str | None:
         api = self.detect(request.repository, request.token)
@@ -236,6 +257,16 @@ class HttpForge:
             code="pull_request_failed",
             hint="the repository's secret needs a valid token with API access to GitHub, Gitea, Forgejo or GitLab",
         )
+
+
+def _find_writers(project: Project, ref: ItemRef, people: set[Person]) -> set[Person]:
+    """Return the people who may push. Gitea tells only administrators, so others get the official reviewers."""
+    try:
+        return set(filter(project.is_writer, people))
+    except ForgeRefusal as error:
+        if error.status != 403 or not isinstance(project, GiteaProject):
+            raise
+        return project.list_official_reviewers(ref)
 
 
 def _decide_draft(request: PullRequest, description: str, *, was_draft: bool) -> bool:

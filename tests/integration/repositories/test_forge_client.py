@@ -290,35 +290,3 @@ def test_github_app_exchanges_a_signed_proof_for_a_token_and_renews_it():
     )
     claims = json.loads(base64.urlsafe_b64decode(signed.partition(".")[2] + "=="))
     assert claims == {"iss": "12", "iat": 999_940, "exp": 1_000_540}
-
-
-@pytest.mark.parametrize(("private", "texts"), [(True, ["Stranger", "Member"]), (False, ["Member"])])
-def test_only_members_comments_are_read_in_a_public_repository(private, texts):
-    def comment(text, hour, role, **fields):
-        return {"body": text, "created_at": f"2026-01-01T0{hour}:00:00Z", "author_association": role, **fields}
-
-    answers = {
-        f"GET {GITHUB}": (200, {}, {"default_branch": "main", "private": private}),
-        f"GET {GITHUB}/issues/7/comments": (200, {}, [comment("Stranger", 1, "NONE")]),
-        f"GET {GITHUB}/pulls/7/reviews": (
-            200,
-            {},
-            [comment("", 2, "OWNER"), comment("A", 2, "OWNER", state="PENDING")],
-        ),
-        f"GET {GITHUB}/pulls/7/comments": (200, {}, [comment("Member", 3, "MEMBER", path="a.py", line=4)]),
-    }
-    with serving(answers) as (origin, _):
-        found = HttpForge(sign=sign_rs256).list_comments(parse_git_url(f"{origin}/team/shop"), "dummy", LINK)
-    assert ([each.text for each in found], found[-1].place) == (texts, "a.py:4")
-
-
-@pytest.mark.parametrize(("visibility", "texts"), [("private", ["Open"]), ("public", [])])
-def test_gitlab_gives_unresolved_notes_of_a_private_project(visibility, texts):
-    notes = [{"body": "Open", "system": False}, {"body": "Pushed", "system": True}]
-    answers = {
-        f"GET {GITLAB}": (200, {}, {"default_branch": "main", "visibility": visibility}),
-        f"GET {GITLAB}/merge_requests/7/notes": (200, {}, [*notes, notes[0] | {"resolved": True}]),
-    }
-    with serving(answers) as (origin, _):
-        found = HttpForge(sign=sign_rs256).list_comments(parse_git_url(f"{origin}/team/shop"), "dummy", LINK)
-    assert [each.text for each in found] == texts

@@ -132,11 +132,22 @@ class TestAnswers:
         repo.edit_comment(issue, world.say(repo, issue, "Hm"), "/oah yes")
         world.poll()
         [question] = [each for each in issue.comments if "oah:question" in each.text]
-        repo.edit_comment(issue, question, question.text)
+        repo.edit_comment(issue, question, f"{question.text}\n\nThis is only a dry run.")
         world.say(repo, issue, "/oah yes")
         reasons = ("not posted here before", "because it was edited", "question's comment was edited")
         assert all(reason in text for reason, text in zip(reasons, comments(issue, "declined"), strict=True))
         assert answer_of(world, fence) is None
+
+    @pytest.mark.parametrize("kind", KINDS)
+    def test_reply_button_answers_a_question_that_has_a_reaction(self, world, repo, waiting):
+        issue, fence = waiting
+        ask(world, fence)
+        world.poll(2)
+        [question] = [each for each in issue.comments if "oah:question" in each.text]
+        repo.react(question)
+        repo.reply_to_comment(issue, question, "/oah yes")
+        world.poll()
+        assert (answer_of(world, fence) is not None, comments(issue, "declined")) == (True, [])
 
     def test_next_leader_does_not_apply_an_answer_to_the_next_question(self, world, repo, waiting, monkeypatch):
         issue, fence = waiting

@@ -17,7 +17,7 @@ import httpx
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.forge.client import ForgeClient
-from oah.adapters.forge.projects.factory import HttpProjects
+from oah.adapters.forge.project_factory import HttpProjects
 from oah.adapters.forge.pull_requests import HttpForge
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry
 from oah.adapters.sql.store import open_store

@@ -20,7 +20,7 @@ from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 import httpx
 
 from oah.adapters.forge.client import ForgeClient
-from oah.adapters.forge.projects.factory import HttpProjects
+from oah.adapters.forge.project_factory import HttpProjects
 from oah.core.parsing.git_url import parse_git_url
 from tests.support.clock import ManualClock
 from tests.support.mocks.github_limits import Limits
@@ -37,6 +37,12 @@ HUNK = "@@ -1 +1 @@\n-old line\n+new line"
 BASE_COMMIT = "b" * 40
 JOB_OFFSET = 50
 """The number in the address of a job's page on Gitea is not the job's ID."""
+REVIEW_NOTES = {
+    "changes": "requested changes",
+    "comment": "left review comments",
+    "approved": "approved this merge request",
+}
+"""GitLab's system note for each state of a review."""
 ROOTS = {"github": "/api/v3", "gitea": "/api/v1", "gitlab": "/api/v4"}
 
 
@@ -376,7 +382,12 @@ class GitHub(Api):
         items, rights = self.repo.items, self.repo.rights
         permissions = {"push": rights != "read", "admin": rights == "admin"}
         return self.shared_routes() | {
-            "GET ": lambda: {"id": self.repo.id, "default_branch": "main", "permissions": permissions},
+            "GET ": lambda: {
+                "id": self.repo.id,
+                "default_branch": "main",
+                "permissions": permissions,
+                "private": not self.repo.is_public,
+            },
             "GET pulls": lambda: [
                 self.pull_request(each) for each in self.open_pulls() if f"team:{each.branch}" == self.query["head"]
             ],
@@ -692,10 +703,22 @@ class Gitea(GitHub):
 
     def review(self, each):
         fields = {"state": self.review_state(each), "dismissed": each.dismissed, "comments_count": len(each.lines)}
+        fields["official"] = each.by in self.repo.writers and each.state in ("changes", "approved")
         return super().review(each) | {"submitted_at": each.at, **fields}
 
 
 class GitLab(Api):
+    """Follows these files of GitLab's source, below `app/`.
+
+    - Threads: `services/notes/create_service.rb`. The first reply to a plain note saves that note again as a thread,
+      which moves its `updated_at`.
+    - Reactions: `models/award_emoji.rb`. Saving one moves its note's `updated_at`.
+    - Reviews: `controllers/projects/merge_requests/drafts_controller.rb`. A review's summary is a plain note after
+      those on the diff. `services/merge_requests/update_reviewer_state_service.rb` then adds a system note.
+    - Confidential issues: `policies/issue_policy.rb`. Only the issue is hidden. The project's visibility alone decides
+      who reads its branches and merge requests.
+    """
+
     def routes(self):
         items, item = self.repo.items, r"(?:issues|merge_requests)/(\d+)"
         return self.shared_routes() | {
@@ -703,7 +726,7 @@ class GitLab(Api):
                 "id": self.repo.id,
                 "default_branch": "main",
                 "issues_enabled": True,
-                "visibility": "public" if self.repo.is_public else "private",
+                "visibility": self.repo.visibility or ("public" if self.repo.is_public else "private"),
             },
             "GET (issues|merge_requests)": lambda name: self.page(
                 self.item(each, asks=self.query.get("with_merge_status_recheck") == "true")
@@ -818,7 +841,7 @@ class GitLab(Api):
         }
 
     def discussions(self, item):
-        parents = {each.id: each.parent for each in line_comments(item)}
+        parents = {each.id: each.parent for each in (*item.comments, *line_comments(item))}
         groups = {}
         for note in self.notes(item):
             groups.setdefault(parents.get(note["id"]) or note["id"], []).append(note)
@@ -835,12 +858,14 @@ class GitLab(Api):
                 "author": self.user(each.by),
                 "body": text,
                 "created_at": each.at,
-                "updated_at": each.edited or each.at,
+                "updated_at": max(filter(None, (each.at, each.edited, vars(each).get("touched")))),
                 "system": False,
             } | more
 
         reviews = [each for each in item.reviews if each.state != "pending"]
         yield from (note(each, each.text) for each in (*item.comments, *reviews) if each.text)
+        for each in (each for each in reviews if each.by != "oah"):  # OAH's request names no state.
+            yield note(each, REVIEW_NOTES[each.state], system=True, id=each.system_note)
         yield from (note(e, "changed the description", system=True) for e in item.events if e.kind == "edit")
         yield from (note(each, "assigned to @oah", system=True) for each in assignments(item))
         for each in (line for review in reviews for line in review.lines):

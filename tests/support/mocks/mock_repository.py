@@ -15,6 +15,8 @@ class MockRepository:
         self.forge, self.name, self.id = forge, name, next(forge.ids)
         self.items, self.checks, self.logs = {}, {}, {}
         self.files, self.is_public = {}, False
+        self.visibility = None
+        """A visibility on GitLab, such as `internal`, that replaces `is_public`."""
         self.rights, self.writers = "admin", {"oah", "ann", "robot"}
         self.has_label, self.pushed_at, self.branches = False, forge.clock.now(), {}
         self.commit_times = {}
@@ -75,7 +77,19 @@ class MockRepository:
         return entries[-1]
 
     def comment(self, item, text, by="ann"):
-        return self._add(item, item.comments, text=text, by=by, hidden=False)
+        return self._add(item, item.comments, text=text, by=by, hidden=False, parent=None)
+
+    def reply_to_comment(self, item, parent, text, by="ann"):
+        """Press Reply under a plain comment. Only GitLab makes a thread of them."""
+        if not any(each.parent == parent.id for each in item.comments):
+            parent.touched = self.forge.clock.now()
+        comment = self.comment(item, text, by)
+        comment.parent = parent.id
+        return comment
+
+    def react(self, comment):
+        """Add a reaction, such as a thumbs-up."""
+        comment.touched = self.forge.clock.now()
 
     def mention_privately(self, item):
         """Add a note that the token may not read. GitLab removes it from a page that it has already cut."""
@@ -86,6 +100,8 @@ class MockRepository:
         review = self._add(item, item.reviews, text=text, by=by, state=state, lines=[], dismissed=False)
         for path, line, remark in lines:
             self._add(item, review.lines, text=remark, by=by, path=path, line=line, parent=None, resolved=False)
+        if self.forge.kind == "gitlab":  # The summary and the system note are stored last.
+            review.id, review.system_note = next(self.forge.ids), next(self.forge.ids)
         return review
 
     def dismiss(self, item, review):

@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from oah.adapters.forge.client import ForgeClient
-from oah.adapters.forge.projects.factory import HttpProjects
+from oah.adapters.forge.project_factory import HttpProjects
 from oah.adapters.mock_model import Response, mock_model
 from oah.core.model.watches.forge import Attachment, ItemKind, ItemRef
 from oah.core.parsing.forge_text import defuse, visible_text

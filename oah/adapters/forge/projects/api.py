@@ -40,7 +40,7 @@ class TokenMemory:
 class ProjectApi:
     """A repository's API. Paths are relative to `url`, or to `root` if they start with a slash.
 
-    `page` is the repository's web address.
+    `page` is the repository's web address. Without `may_read_account`, no comment counts as the token's own.
     """
 
     client: ForgeClient
@@ -50,6 +50,7 @@ class ProjectApi:
     page: str
     memory: TokenMemory
     is_gitea: bool = False
+    may_read_account: bool = True
 
     def get(self, path: str, **query: object) -> Any:
         """Return a document."""
@@ -88,6 +89,15 @@ class ProjectApi:
         date = response.headers.get("Date")
         now = parsedate_to_datetime(date).replace(tzinfo=UTC) if date else datetime.now(UTC).replace(microsecond=0)
         return parse_json(self.url, response.body), now
+
+    def is_private(self) -> bool:
+        """Return whether only the repository's members can see it. That can change at any time."""
+        found = self.client.poll(self.token, self.url)
+        return found.get("private") is True or found.get("visibility") == "private"
+
+    def is_own_account(self, account_id: int) -> bool:
+        """Return whether an account is the token's."""
+        return self.may_read_account and bool(account_id == self.read_account()["id"])
 
     def list_quotas(self) -> list[Quota]:
         """Return the token's quotas as of its last response."""

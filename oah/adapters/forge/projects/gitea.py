@@ -11,7 +11,7 @@ from typing import Any
 
 from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import checked, name_place, parse_time
-from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_latest, read_revision
+from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_latest, read_person, read_revision
 from oah.core.model.watches.forge import (
     Attachment,
     Check,
@@ -19,6 +19,7 @@ from oah.core.model.watches.forge import (
     Item,
     ItemRef,
     Labelling,
+    Person,
     ProjectInfo,
     PullSummary,
     Revision,
@@ -85,6 +86,12 @@ class GiteaProject(HubProject):
         editor = last.editor if last and abs(updated_at - last.created_at) <= _CLOCK_STEP else None
         renames = (read_revision(each, "user") for each in events if each["type"] == "change_title")
         return [*renames, Revision(updated_at, editor)]
+
+    @checked
+    def list_official_reviewers(self, ref: ItemRef) -> set[Person]:
+        """Return the people whose review of a pull request counts for its merge. Any token can read that."""
+        reviews = self._api.pages(f"pulls/{ref.number}/reviews")
+        return {read_person(each["user"]) for each in reviews if each.get("official")}
 
     @checked
     def find_assignment(self, ref: ItemRef, login: str) -> Labelling | None:

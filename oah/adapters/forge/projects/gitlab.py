@@ -39,6 +39,9 @@ _DEVELOPER = 30
 _BOT_NAME = re.compile(r"(?:project|group)_\d+_bot|service_account_")
 _EDIT_NOTE = re.compile(r"(?:<p>)?changed (?:the description|title)")
 _ASSIGNMENT_NOTE = re.compile(r"assigned to (.*?)(?: and unassigned .*)?")
+_REVIEW_NOTES = ("requested changes", "left review comments")
+_REVIEW_TIME = timedelta(seconds=10)
+"""GitLab stores a review's summary and its system note in one request."""
 _EVENTS = ("label", "milestone", "state", "weight", "iteration")
 _UPLOAD = re.compile(r"(?:/-/project/\d+)?/uploads/([0-9a-f]{32})/([^/?#]+)")
 _PENDING = ("created", "waiting_for_resource", "preparing", "pending", "running")
@@ -111,7 +114,10 @@ class GitLabProject:
         if (found := self._api.find(_locate(ref))) is None:
             return None
         url, state = str(found["web_url"]), found["state"]
-        notes = [each for each in self._list_notes(ref) if not any(map(each.get, _LEFT_OUT))]
+        all_notes = self._list_notes(ref)
+        summaries = set(_find_summaries(all_notes))
+        notes = [each for each in all_notes if not any(map(each.get, _LEFT_OUT))]
+        is_confidential = bool(found.get("confidential"))
         has_label = LABEL in map(str.casefold, found["labels"])
         item = Item(
             ref=ref,
@@ -122,8 +128,9 @@ class GitLabProject:
             url=url,
             created_at=parse_time(found["created_at"]),
             updated_at=parse_time(found["updated_at"]),
-            comments=tuple(self._read_note(each, url) for each in notes),
-            is_confidential=bool(found.get("confidential")),
+            comments=tuple(self._read_note(each, url, is_summary=each["id"] in summaries) for each in notes),
+            is_confidential=is_confidential,
+            is_hidden_from_readers=is_confidential and not self._api.is_private(),
             is_locked=bool(found.get("discussion_locked")),
             has_label=has_label,
             labelling=self._find_labelling(ref) if has_label else None,
@@ -325,8 +332,8 @@ class GitLabProject:
                 for job in (*jobs, *self._list_child_jobs(child, depth - 1)):
                     yield job | {"name": f"{bridge['name']}: {job['name']}"}
 
-    def _read_note(self, note: Any, url: str) -> Comment:
-        """Convert a note to a comment. GitLab has no object for a review, so notes on the diff count as one."""
+    def _read_note(self, note: Any, url: str, *, is_summary: bool) -> Comment:
+        """Convert a note to a comment. GitLab has no object for a review, so its notes count as one."""
         position, author = note.get("position") or {}, _read_person(note["author"])
         return Comment(
             id=int(note["id"]),
@@ -335,10 +342,11 @@ class GitLabProject:
             text=str(note["body"] or ""),
             created_at=parse_time(note["created_at"]),
             url=f"{url}#note_{int(note['id'])}",
-            by_token=author.id == self._api.read_account()["id"],
+            by_token=self._api.is_own_account(author.id),
             place=_read_place(position),
             discussion=str(note["discussion"]) if position else None,
             edited_at=read_edit_time(note, parse_time(note["created_at"])),
+            is_summary=is_summary,
             is_resolved=bool(note.get("resolved")),
         )
 
@@ -355,6 +363,19 @@ class GitLabProject:
 
 def _locate(ref: ItemRef) -> str:
     return f"{_COLLECTIONS[ref.kind]}/{ref.number}"
+
+
+def _find_summaries(notes: Sequence[Any]) -> Iterator[int]:
+    """Yield the IDs of the plain notes that their author's system note about a review follows at once."""
+    latest: dict[int, Any] = {}
+    for note in notes:
+        author = _read_person(note["author"]).id
+        if not note["system"]:
+            latest[author] = note
+        elif note["body"] in _REVIEW_NOTES and (before := latest.pop(author, None)) and not before.get("position"):
+            delay = parse_time(note["created_at"]) - parse_time(before["created_at"])
+            if delay <= _REVIEW_TIME:
+                yield before["id"]
 
 
 def _describe_draft(comment: LineComment, commits: dict[str, str]) -> dict[str, object]:

@@ -193,7 +193,7 @@ class HubProject(ABC):
         )
 
     def _is_by_token(self, comment: Any) -> bool:
-        return bool(read_person(comment["user"]).id == self._api.read_account()["id"])
+        return self._api.is_own_account(read_person(comment["user"]).id)
 
     @abstractmethod
     def _list_literal_tags(self, texts: Iterable[str]) -> frozenset[str]: ...

@@ -114,6 +114,8 @@ class Comment:
         hunk: The part of the diff that ends with those lines.
         discussion: Identifies the review thread that it opens or continues.
         attachments: The files that the forge lists below the text. The text can link to others.
+        is_summary: Whether this plain comment is a review's summary. GitLab marks one only after it has stored it, so
+            the kind and the key do not change.
         is_resolved: Whether a person has marked it as resolved, so that it is no longer a request.
         literal_tags: As in `Item`.
         addressee: OAH's login, if a mention of it in this comment is a request.
@@ -132,6 +134,7 @@ class Comment:
     discussion: str | None = None
     edited_at: datetime | None = None
     attachments: tuple[Attachment, ...] = ()
+    is_summary: bool = False
     is_resolved: bool = False
     literal_tags: frozenset[str] = frozenset()
     addressee: str = ""
@@ -164,6 +167,7 @@ class Item:
     """An issue or a pull request, with its comments from oldest to newest.
 
     Attributes:
+        is_hidden_from_readers: Whether it is confidential, while anybody who sees the project can read its branches.
         labelling: Set only while the item has OAH's label.
         assignment: Set only while an issue is assigned to OAH's account, and if the watch takes that as a request.
         addressee: As in `Comment`, for the description.
@@ -185,6 +189,7 @@ class Item:
     comments: tuple[Comment, ...] = ()
     attachments: tuple[Attachment, ...] = ()
     is_confidential: bool = False
+    is_hidden_from_readers: bool = False
     is_locked: bool = False
     has_label: bool = False
     labelling: Labelling | None = None

@@ -236,6 +236,8 @@ def _end(view: ThreadView) -> Action | None:
         return None
     if item.state != "open":
         reason = f"the {'issue' if item.ref.is_issue else 'pull request'} was {item.state}"
+    elif item.is_hidden_from_readers:
+        reason = "the issue is confidential"
     elif thread.labelled and not item.has_label:
         reason = "the label was removed"
         if waiting := tuple(each.key for each in view.requests):  # They would start a new session at once.

@@ -34,7 +34,7 @@ def ask(view: ThreadView) -> Action | None:
     asked = view.working.question
     if asked is None or asked.run_id != thread.run_id or _key(asked) in thread.handled:
         return None
-    note = Note(_key(asked), f"{_quote(asked.question)}\n\n{_explain(asked.question, approvals=view.approvals)}")
+    note = Note(_key(asked), _write(asked.question, approvals=view.approvals))
     return Record(replace(thread, handled=(*thread.handled, note.key), outbox=(*thread.outbox, note)))
 
 
@@ -77,12 +77,18 @@ def _read_order(view: ThreadView, comment: Comment, posted: Comment | None) -> O
         raise _Refused("the open question was not posted here before it.")
     if comment.edited_at is not None:
         raise _Refused("it was edited. Answer in a new comment.")
-    if posted.edited_at or not posted.text.startswith(requests.mark(_key(asked), _quote(asked.question))):
+    if not _is_unchanged(posted, asked):
         raise _Refused(f"the question's comment was edited. {_ELSEWHERE}")
     if not _fits(asked.question):
         raise _Refused(f"a comment cannot show the question in full. {_ELSEWHERE}")
     text = _choose(asked.question, requests.read_answer(comment), approvals=view.approvals)
     return Order(run_id=asked.run_id, by=comment.author.login, question=asked.number, answer=text)
+
+
+def _is_unchanged(posted: Comment, asked: OpenQuestion) -> bool:
+    """Compare a question's comment with its text. GitLab also changes the timestamp for a reply or a reaction."""
+    texts = (_write(asked.question, approvals=each) for each in (True, False))  # The watch's setting may have changed.
+    return posted.text.rstrip() in (requests.mark(_key(asked), each) for each in texts)
 
 
 def _choose(question: Question, text: str, *, approvals: bool) -> str:
@@ -115,6 +121,10 @@ def _describe_edit(edit: Mapping[str, str]) -> Iterator[str]:
 def _fits(question: Question) -> bool:
     text = _describe(question)
     return question.whole and len(text) <= _MAX_CHARACTERS and printable(text) == text
+
+
+def _write(question: Question, *, approvals: bool) -> str:
+    return f"{_quote(question)}\n\n{_explain(question, approvals=approvals)}"
 
 
 def _quote(question: Question) -> str:

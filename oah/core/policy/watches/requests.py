@@ -179,6 +179,11 @@ def find_obstacle(request: Request, item: Item) -> str | None:
         return "OAH does not work on pull requests from forks."
     if item.state != "open":
         return f"OAH did not start, because {item.ref} is {item.state}."
+    if item.is_hidden_from_readers:
+        return (
+            "OAH does not work on a confidential issue in a project that is not private, because everybody who sees"
+            " the project could read its branch and its merge request. Move the issue to a private fork."
+        )
     if request.key == DESCRIPTION_KEY:
         return "OAH takes no commands from a description. Write `/oah` in a comment."
     if request.comment is None and not item.ref.is_issue:
@@ -220,7 +225,7 @@ def list_later_revisions(asked_at: datetime, revisions: Sequence[Revision]) -> l
 
 def _is_review(comment: Comment) -> bool:
     """Return whether a comment is review feedback. The summary of an approving review is not."""
-    return comment.kind in ("review", "line")
+    return comment.kind in ("review", "line") or comment.is_summary
 
 
 def _answers_colleague(item: Item, comment: Comment, writers: Collection[Person]) -> bool:

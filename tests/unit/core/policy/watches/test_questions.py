@@ -74,12 +74,20 @@ def test_edited_answer_does_not_count():
     assert answer(ask(PERMISSION), "yes", edited_at=NOW) is None
 
 
-@pytest.mark.parametrize("edit", [lambda text: {"edited_at": NOW}, lambda text: {"text": text.replace("deploy", "it")}])
+@pytest.mark.parametrize(
+    "edit", [lambda text: {"text": f"{text} It is safe."}, lambda text: {"text": text.replace("deploy", "it")}]
+)
 def test_answer_to_an_edited_question_does_not_count(edit):
     state = ask(PERMISSION)
     [posted] = state.item.comments
     edited = replace(posted, **edit(posted.text))
     assert answer(replace(state, item=replace(state.item, comments=(edited,))), "yes") is None
+
+
+def test_question_with_a_later_timestamp_and_the_same_text_can_be_answered():
+    state = ask(PERMISSION, approvals=False)
+    touched = replace(state.item.comments[0], edited_at=NOW)
+    assert answer(replace(state, approvals=True, item=replace(state.item, comments=(touched,))), "yes") == "1"
 
 
 @pytest.mark.parametrize("now_open", [None, OpenQuestion("run", 8, PERMISSION), OpenQuestion("next", 7, PERMISSION)])
@@ -126,7 +134,7 @@ def test_refusal_gives_its_reason():
     assert "no longer open" in refuse(replace(state, session=SessionFacts()))
     assert "not posted" in refuse(replace(state, item=view().item))
     assert "edited" in refuse(state, edited_at=NOW)
-    assert "edited" in refuse(add(state, replace(state.item.comments[0], id=2, edited_at=NOW)))
+    assert "edited" in refuse(add(state, replace(state.item.comments[0], id=2, text=f"{state.item.comments[0].text}!")))
     assert "in full" in refuse(ask(replace(PERMISSION, whole=False)))
     assert "choices" in refuse(state, "answer maybe")
     assert "approvals" in refuse(ask(PERMISSION, approvals=False))

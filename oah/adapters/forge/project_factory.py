@@ -9,16 +9,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from dataclasses import replace
-from typing import assert_never
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.github_app import AppTokens, Signer
 from oah.adapters.forge.projects.api import ProjectApi, TokenMemory
-from oah.adapters.forge.projects.gitea import GiteaProject
-from oah.adapters.forge.projects.github import GitHubProject
-from oah.adapters.forge.projects.gitlab import GitLabProject
-from oah.adapters.forge.pull_requests import ForgeApi, HttpForge, list_candidate_apis
+from oah.adapters.forge.projects.kinds import open_project
+from oah.adapters.forge.pull_requests import HttpForge, list_candidate_apis
 from oah.core.parsing.git_url import GitUrl
 from oah.ports.forge_projects import Project
 
@@ -51,26 +47,13 @@ class HttpProjects:
             slug = self._app_tokens.get_slug(url, app_id, credential)
         detected = self._forge.detect(model, token)
         self._models[owner] = model
-        root = _find_root(detected)
-        found = next(each for each in list_candidate_apis(repository) if _find_root(each) == root)
+        found = next(each for each in list_candidate_apis(repository) if each.root == detected.root)
         api = ProjectApi(
             client=self._client,
             url=found.url,
-            root=root,
+            root=found.root,
             page=f"{repository.origin}/{repository.path}",
             token=token,
             memory=self._memory,
         )
-        match found.kind:
-            case "github":
-                return GitHubProject(api, app_id, slug)
-            case "gitea":
-                return GiteaProject(replace(api, is_gitea=True))
-            case "gitlab":
-                return GitLabProject(api)
-            case _:
-                assert_never(found.kind)
-
-
-def _find_root(api: ForgeApi) -> str:
-    return api.url.rsplit("/", 2 if api.kind == "gitlab" else 3)[0]
+        return open_project(found.kind, api, app_id=app_id, app_slug=slug)
