@@ -20,6 +20,7 @@ from benchmarks import (
     repositories,
     screens,
     snapshots,
+    start_burst,
     turn_costs,
     turns,
 )
@@ -41,6 +42,7 @@ BENCHMARKS = {
     "repositories": repositories.measure,
     "screens": screens.measure,
     "snapshots": snapshots.measure,
+    "start-burst": start_burst.measure,
     "turn-costs": turn_costs.measure,
     "turns": turns.measure,
 }
