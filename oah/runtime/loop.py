@@ -90,6 +90,8 @@ class Loop(ThreadComponent):
         self._wait = wait
         self._wake_event = threading.Event()
         self._failures = 0
+        self.last_error: OahError | None = None
+        """The error of the latest failed pass."""
 
     @property
     def failures(self) -> int:
@@ -135,6 +137,7 @@ class Loop(ThreadComponent):
         return self._interval if delay is None else max(delay, timedelta(0))
 
     def _record_failure(self, error: OahError) -> timedelta:
+        self.last_error = error
         self._failures += 1
         self._telemetry.count("oah_loop_failures_total", loop=self.name)
         if self._failures == 1 or self._failures % 60 == 0:

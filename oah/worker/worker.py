@@ -64,7 +64,7 @@ class Worker(ThreadComponent):
         """Return the reasons why the readiness probe fails, apart from the state of SQL and Redis."""
         lifecycle = self.shared.lifecycle
         reasons = self.dispatch.failed_checks()
-        reasons += [f"the {loop.name} loop is failing" for loop in self._loops if loop.failures]
+        reasons += [f"the {loop.name} loop is failing: {loop.last_error}" for loop in self._loops if loop.failures]
         if lifecycle.phase is not WorkerState.IDLE:
             reasons.append(f"the worker is {lifecycle.phase}")
         elif lifecycle.is_leaving:

@@ -39,7 +39,7 @@ class RunDecision:
     is_recovery: bool = False
 
 
-def log_decision(decided: RunDecision) -> None:
+def log_decision(decided: RunDecision, workspace_name: str) -> None:
     """Log a decision. A task's own failure omits the message, which may quote the task's output."""
     run = decided.run
     is_own = get_fault(decided.reason).owner is Owner.TASK
@@ -52,6 +52,7 @@ def log_decision(decided: RunDecision) -> None:
         "worker": decided.worker_id or "none",
         "strategy": decided.strategy,
         "reason": decided.reason,
+        **({} if workspace_name == run.workspace_id else {"workspace_name": workspace_name}),
     }
     log.log(
         logging.INFO if is_own and not decided.is_recovery else logging.WARNING,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from itertools import count
 from typing import Any, NamedTuple
@@ -24,11 +24,12 @@ from oah.adapters.sql.db.rows import to_datetime
 from oah.adapters.sql.db.run_log import RunDecision, log_decision
 from oah.adapters.sql.db.statements import SessionQueueState, Statements
 from oah.adapters.sql.db.usage_metrics import RecordedUsage, count_usage
-from oah.adapters.sql.schema.runs import run_events, run_steps, sessions, workspace_counters
+from oah.adapters.sql.schema.runs import run_events, run_steps, sessions, workspace_counters, workspaces
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import RunStatus
 from oah.core.policy.webhooks.delivery import is_webhook_event
-from oah.errors import NotFound
+from oah.errors import NotFound, OahError
 from oah.ports.store.protocol import RunTransitionResult
 from oah.ports.telemetry import Telemetry
 
@@ -109,6 +110,7 @@ class Repository:
     def __init__(self, database: Database, telemetry: Telemetry) -> None:
         self._database = database
         self._telemetry = telemetry
+        self._workspace_names: dict[WorkspaceId, str] = {DEFAULT_WORKSPACE: DEFAULT_WORKSPACE}
 
     @contextmanager
     def _transaction(self, sessions_to_lock: Iterable[SessionId] = ()) -> Iterator[Transaction]:
@@ -144,7 +146,15 @@ class Repository:
         for recorded in transaction.recorded_usage:
             count_usage(self._telemetry, recorded)
         for decision in transaction.decisions:
-            log_decision(decision)
+            log_decision(decision, self._name_workspace(decision.run.workspace_id))
+
+    def _name_workspace(self, workspace_id: WorkspaceId) -> str:
+        """Return a workspace's name for a log line, or its ID if that cannot be read. A name never changes."""
+        if workspace_id not in self._workspace_names:
+            with suppress(OahError), self._database.read() as connection:
+                name = connection.scalar(select(workspaces.c.name).filter_by(id=workspace_id))
+                self._workspace_names[workspace_id] = name or workspace_id
+        return self._workspace_names.get(workspace_id, workspace_id)
 
 
 class HotTransaction:

@@ -121,3 +121,13 @@ def test_tasks_own_message_stays_out_of_the_log(store_driver, read_lines, caplog
     settle(RunStatus.FAILED, code)(store_driver, store_driver.start())
     [record] = caplog.records
     assert (record.levelname, "a message" in record.getMessage()) == (level, has_message)
+
+
+def test_line_has_the_name_of_its_workspace(store_driver, caplog):
+    workspace = store_driver.store.access.create_workspace(
+        "ws_1", "shop", weight=1, max_active_runs=None, max_queued_runs=None
+    )
+    store_driver.session("x", workspace=workspace.id)
+    store_driver.submit("x", workspace_id=workspace.id)
+    settle(RunStatus.FAILED, "agent_exited")(store_driver, store_driver.start("x"))
+    assert [(each.workspace, each.workspace_name) for each in caplog.records] == [("ws_1", "shop")]
