@@ -27,7 +27,7 @@ from oah.core.model.runs.run import ReadyClass, RunStatus
 from oah.core.policy.dispatch import balance
 from oah.core.policy.fleet import capacity, pressure
 from oah.core.policy.monitoring import wait_reasons
-from oah.core.policy.recovery import lost_runs
+from oah.core.policy.recovery import lost_runs, suspects
 from oah.core.policy.scaling import scale_down, sizing
 from oah.ports.broker.types import LaneDepth
 from oah.ports.store.monitoring.stats import LaneRunCounts
@@ -303,7 +303,7 @@ class Simulation:
             return
         if decision.counted:
             run.recovery_attempts += 1
-            run.suspect = lost_runs.becomes_suspect(run.recovery_attempts, last_attempt_taken=isolate)
+            run.suspect = isolate or suspects.is_lost_repeatedly(run.recovery_attempts)  # No outage is simulated.
         else:
             run.uncounted_losses += 1
         self._result.counts["recovered"] += 1

@@ -104,6 +104,7 @@ class ProcessResources:
             self.decisions,
             profiles,
             is_attended=ExecRecords(self.settings.data_dir).is_attended if has_default else None,
+            lease=timedelta(seconds=self.settings.lease_seconds),
         )
 
     def recovery_overrides(self) -> dict[str, lost_runs.Override]:

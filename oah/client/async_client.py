@@ -89,6 +89,7 @@ class AsyncClient:
     recovery = awaitable(Client.recovery)
     problems = awaitable(Client.problems)
     close_breaker = awaitable(Client.close_breaker)
+    release_suspects = awaitable(Client.release_suspects)
     diagnosis = awaitable(Client.diagnosis)
     controller = awaitable(Client.controller)
     agents = awaitable(Client.agents)

@@ -60,6 +60,19 @@ class PauseCalls(ClientBase):
         """
         return self._fetch(documents.ClosedBreaker, "DELETE", f"/v1/breakers/{quote_id(breaker_id)}")
 
+    def release_suspects(self, pool: str | None = None) -> documents.ReleasedSuspects:
+        """Let the recovered runs that are kept apart share workers again.
+
+        If one of them crashes its worker after all, the other runs there lose a recovery attempt.
+
+        Args:
+            pool: Name of a pool, or None for all pools.
+
+        Returns:
+            The number of `runs` that were suspects.
+        """
+        return self._fetch(documents.ReleasedSuspects, "POST", "/v1/suspects/release", params=omit_none(pool=pool))
+
     def caps(self) -> list[documents.Cap]:
         """List concurrency caps.
 

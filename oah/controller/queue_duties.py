@@ -22,6 +22,7 @@ from oah.services.recovery.reconcile import Reconciler
 from oah.services.recovery.recover import RecoverOwners
 from oah.services.recovery.rehydrate import Rehydrator
 from oah.services.recovery.stale_owners import StaleOwnerSweep
+from oah.services.recovery.suspects import ReviewSuspects
 from oah.services.recovery.worker_cleanup import WorkerCleanup
 from oah.services.runs.cancel import CancelChildren
 from oah.services.runs.expire import ExpireRuns
@@ -44,7 +45,15 @@ class QueueDuties:
             context.epochs, Rehydrator(store, places, rules.lease, decisions), telemetry, decisions
         )
         self.recover = RecoverOwners(
-            store.owners, store.recovery, places, context.epochs, telemetry, rules.recovery, decisions, rules.profiles
+            store.owners,
+            store.recovery,
+            places,
+            context.epochs,
+            telemetry,
+            rules.recovery,
+            decisions,
+            rules.profiles,
+            lease=rules.lease,
         )
         self.check_owners = OwnerChecker(
             broker, places, self.recover, self.clocks, rules.orphan, decisions, context.holder
@@ -70,6 +79,7 @@ class QueueDuties:
         stale_owners = StaleOwnerSweep(store.owners, self.check_owners, rules.lease)
         expire = ExpireRuns(store.timeouts, store.queues, broker, places, context.telemetry, decisions)
         wake = WakeRuns(store, broker, everyone=rules.wakes_everyone)
+        review = ReviewSuspects(places, decisions, rules.lease)
         duty = partial(Duty, every=rules.sweep_every, thread=RECOVERY)
         # A thread of its own, because a slow pass of recovery must not look like an outage of the database.
         ping = DutyThread("ping", is_essential=True)
@@ -81,6 +91,7 @@ class QueueDuties:
             duty("time_out_runs", lambda progress: expire(epoch(), progress)),
             duty("wake_sleeping_runs", lambda _: wake(epoch())),
             duty("recover_stale_owners", lambda progress: stale_owners(epoch(), progress), every=rules.audit_every),
+            duty("review_suspects", lambda _: review(epoch()), every=rules.recheck_every),
             Duty("ping_database", lambda _: self.clocks.ping_database(), every=rules.lease / 10, thread=ping),
         ]
 

@@ -27,6 +27,7 @@ RESTING_DUTIES = frozenset(
         "fire_schedules",
         "reenqueue_jobs",
         "repair_agent_messages",
+        "review_suspects",
         "time_out_runs",
         "wake_sleeping_runs",
         # These repair the state of dispatch, which only a run can notice.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from oah.core.model.fleet.cordon import Cordon
 from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
@@ -19,6 +19,8 @@ def send_heartbeat(
     room: RoomMeter,
     *,
     suspects: int,
+    cleared: int,
+    steady_for: timedelta,
     parked: int,
     cordoned: bool,
     cordon: Cordon | None,
@@ -94,6 +96,8 @@ def send_heartbeat(
         reserved=context.claim_rules.subagent_reserve,
         key_ids=tuple(sorted(context.key_ids())),
         suspects=suspects,
+        cleared=cleared,
+        steady_for=steady_for,
         use=context.serving.use,
         protection=context.protection,
     )

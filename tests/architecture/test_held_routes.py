@@ -36,7 +36,7 @@ PROMPT = """
     get_run_diff list_run_changes get_session_diff list_session_changes get_session_diff_base
     list_usage get_workspace_usage set_workspace_budget remove_workspace_budget get_activity list_agent_offers
     list_workers get_worker list_cordons cordon_worker uncordon_worker drain_worker cordon_pool uncordon_pool drain_pool
-    get_recovery get_diagnosis get_controller list_agents list_problems close_breaker
+    get_recovery get_diagnosis get_controller list_agents list_problems close_breaker release_suspects
     get_queue_health list_pools get_pool get_pool_metric list_scale_decisions
     scan_queue repair_queue get_session_dispatch list_pauses pause_group resume_group list_caps set_cap
     list_rollouts start_rollout get_rollout abort_rollout

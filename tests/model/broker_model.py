@@ -75,7 +75,7 @@ class Model:
 
     def ensure(self, name: str, cls: str) -> str:
         s = self[name]
-        if s.place in ("idle", "held"):
+        if s.place in ("idle", "held") or (s.place, s.cls) == ("ready", "suspect"):
             self[name] = ready(cls)
         elif s.owned:
             self[name] = replace(s, enqueued_class=highest(s.enqueued_class, cls), reasons=frozenset())

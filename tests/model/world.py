@@ -541,6 +541,7 @@ class World:
             "check_epoch",
             "recover_expired_leases",
             "recover_stale_owners",
+            "review_suspects",
             "repair_placements",
             "scan_placements",
             "enqueue_missed_runs",

@@ -43,6 +43,7 @@ from oah.adapters.sql.pauses import PauseRepository
 from oah.adapters.sql.recovery.owners import OwnerRepository
 from oah.adapters.sql.recovery.queued_sessions import QueueRepository
 from oah.adapters.sql.recovery.recover import RecoveryRepository
+from oah.adapters.sql.recovery.suspects import SuspectRepository
 from oah.adapters.sql.runs.agent_steps import AgentStepRepository
 from oah.adapters.sql.runs.attempts import AttemptRepository
 from oah.adapters.sql.runs.cancellation import CancellationRepository
@@ -124,6 +125,7 @@ class SqlStore:
         self.scaling = ScalingRepository(database, telemetry)
         self.pauses = PauseRepository(database, telemetry)
         self.breakers = BreakerRepository(database, telemetry)
+        self.suspects = SuspectRepository(database, telemetry)
         self.problems = ProblemRepository(database, telemetry)
         self.jobs = JobRepository(database, telemetry)
         self.erasures = ErasureRepository(database, telemetry)

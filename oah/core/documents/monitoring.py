@@ -207,6 +207,12 @@ class ClosedBreaker(TypedDict):
     id: Annotated[str, "ID of the breaker."]
 
 
+class ReleasedSuspects(TypedDict):
+    """The suspects that an operator has released."""
+
+    runs: Annotated[int, "Number of runs that are no longer suspects."]
+
+
 class ReasonCount(TypedDict):
     """The frequency of a recovery reason."""
 

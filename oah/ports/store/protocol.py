@@ -37,6 +37,7 @@ from oah.ports.store.delegation import DelegationStore, MessageWaitStore
 from oah.ports.store.dispatch.breakers import BreakerStore
 from oah.ports.store.dispatch.pauses import PauseStore
 from oah.ports.store.dispatch.recovery import OwnerRow, QueuedSession, RecoveryAction, RecoveryWrite
+from oah.ports.store.dispatch.suspects import SuspectStore
 from oah.ports.store.fleet.commands import CommandKind, CommandStore, WorkerCommand
 from oah.ports.store.fleet.cordons import CordonStore
 from oah.ports.store.fleet.rollouts import RolloutStore
@@ -277,10 +278,6 @@ class RecoveryStore(Protocol):
 
     def count_recoveries(self, workers: Collection[WorkerId]) -> Mapping[tuple[WorkerId, str], int]:
         """Count the runs that were recovered from lost workers, by worker and decision. Old endings are left out."""
-        ...
-
-    def filter_workers_that_took_last_attempts(self, workers: Collection[WorkerId]) -> set[WorkerId]:
-        """Return the given workers that lost a run which is unfinished and has no recovery attempts left."""
         ...
 
     def deployment_id(self) -> str:
@@ -627,6 +624,8 @@ class Store(Protocol):
     def pauses(self) -> PauseStore: ...
     @property
     def breakers(self) -> BreakerStore: ...
+    @property
+    def suspects(self) -> SuspectStore: ...
     @property
     def problems(self) -> ProblemStore: ...
     @property

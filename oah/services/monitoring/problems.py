@@ -174,23 +174,28 @@ def _find_long_waits(
 ) -> Iterator[DetectedProblem]:
     """Yield one problem for each pool and reason for which runs have been queued for long.
 
-    The runs in `explained` are skipped. If one workspace's backlog causes a lack of slots, the problem is reported as
+    The runs in `explained` are skipped. If one workspace's backlog fills the pool, the problem is reported as
     that workspace's flood.
     """
-    groups: dict[tuple[str, WaitCode], dict[RunId, timedelta]] = defaultdict(dict)
+    groups: dict[tuple[str, WaitCode, bool], dict[RunId, timedelta]] = defaultdict(dict)
     for each in queues.found.waiting:
         if each.run_id and each.run_id not in explained and (code := queues.reasons[each.run_id].code) in _SHORTAGES:
-            groups[queues.details[each.run_id].lane.pool, code][each.run_id] = each.age
+            is_kept_apart = "suspect" in queues.reasons[each.run_id].data.get("limited_by", ())
+            groups[queues.details[each.run_id].lane.pool, code, is_kept_apart][each.run_id] = each.age
     flood = facts.backlog if facts.backlog and facts.backlog.is_flood else None
-    for (pool, code), ages in groups.items():
+    for (pool, code, is_kept_apart), ages in groups.items():
+        count = f"at least {len(ages)}" if "waiting" in queues.found.truncated else str(len(ages))
+        if is_kept_apart:
+            yield policy.describe_suspects(pool, count, ages, facts.now)
+            continue
         oldest = max(ages, key=ages.__getitem__)
         since = facts.now - ages[oldest]
         waiting_workspaces = {queues.details[run_id].workspace_id for run_id in ages}
-        if flood and code is WaitCode.NO_FREE_SLOT and flood.workspace_id in waiting_workspaces:
+        is_full = code is WaitCode.NO_FREE_SLOT and policy.is_full(queues.details[oldest].lane, state.workers)
+        if flood and is_full and flood.workspace_id in waiting_workspaces:
             slots = sum(each.capacity for each in state.workers if each.pool == pool)
             yield policy.describe_flood(flood, pool, since, slots)
             continue
-        count = f"at least {len(ages)}" if "waiting" in queues.found.truncated else len(ages)
         yield DetectedProblem(
             kind=ProblemKind.LONG_WAITS,
             cause=code.value,

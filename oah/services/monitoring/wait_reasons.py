@@ -126,6 +126,7 @@ def _explain_waits(runs: Mapping[RunId, WaitDetails], at: DispatchState) -> dict
             retried=facts.retried,
             failed_attempts=facts.failed_attempts,
             suspect=facts.suspect,
+            cleared=facts.cleared,
             subagent=facts.subagent,
             home=facts.home,
             new_workers=facts.new_workers,

@@ -9,11 +9,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
 
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.runs.run import RunError
 from oah.core.policy.recovery import lost_runs
 from oah.core.policy.recovery.lost_runs import Cancel, DropOwner, Fail, Quarantine, Requeue
+from oah.core.policy.recovery.suspects import Loss, LostRun
 from oah.errors import EpochMismatch, LeaseError, OahError, Unavailable
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.store.protocol import (
@@ -27,6 +29,7 @@ from oah.ports.store.protocol import (
 from oah.ports.telemetry import Telemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.dispatch.placement import DeadLease, SessionPlacement
+from oah.services.recovery.suspects import weigh_evidence
 
 log = logging.getLogger(__name__)
 
@@ -75,6 +78,7 @@ class RecoverOwners:
     decisions: DecisionLog
     profiles: Mapping[str, lost_runs.Override] = field(default_factory=dict)
     is_attended: Callable[[SessionId, RunId], bool] | None = None
+    lease: timedelta = field(kw_only=True)
 
     def __call__(self, orphans: Sequence[OwnerRow], *, cause: str, by: str) -> list[RecoveryResult]:
         """Recover the sessions and release their leases. `cause` is a reason such as `worker_lost`."""
@@ -82,10 +86,10 @@ class RecoverOwners:
             return []
         workers = {owner.worker_id for owner in orphans if owner.run_id is not None}
         draining = self.recovery_store.filter_draining_workers(workers) if workers else set()
-        isolated = self._find_workers_to_isolate(workers, draining)
+        suspects = self._find_suspects(orphans, draining, cause) if workers else set()
         writes = [
             self._decide(
-                owner, cause=cause, by=by, announced=owner.worker_id in draining, isolate=owner.worker_id in isolated
+                owner, cause=cause, by=by, announced=owner.worker_id in draining, is_suspect=owner.run_id in suspects
             )
             for owner in orphans
         ]
@@ -97,7 +101,7 @@ class RecoverOwners:
         The caller must know that their worker is dead, and that the runs caused its death.
         """
         failing = [replace(each, run_policy=lost_runs.Override(lost_runs.Strategy.FAIL)) for each in owners]
-        writes = [self._decide(each, cause=error.code, by=by, announced=False, isolate=False) for each in failing]
+        writes = [self._decide(each, cause=error.code, by=by, announced=False, is_suspect=False) for each in failing]
         return self._carry_out([replace(each, error=error) for each in writes])
 
     def _carry_out(self, writes: Sequence[RecoveryWrite]) -> list[RecoveryResult]:
@@ -125,24 +129,34 @@ class RecoverOwners:
             is_attended=bool(owner.run_id and self.is_attended and self.is_attended(owner.session_id, owner.run_id)),
         )
 
-    def _find_workers_to_isolate(self, workers: Collection[WorkerId], draining: Collection[WorkerId]) -> set[WorkerId]:
-        """Return those of the lost `workers` whose loss uses up a run's last recovery attempt.
+    def _find_suspects(self, orphans: Sequence[OwnerRow], draining: Collection[WorkerId], cause: str) -> set[RunId]:
+        """Return the runs that this loss makes suspects, by the evidence so far.
 
-        A worker's leases can expire in different passes. This therefore checks the runs that the worker still owns, and
-        then those that were already recovered from it.
+        A worker's leases can expire in different passes. This therefore includes the runs that the worker still owns.
         """
-        if not workers:
-            return set()
-        found = {
-            owner.worker_id
-            for owner in self.owner_store.list_owners_by_worker(list(workers))
-            if lost_runs.takes_last_attempt(
-                _build_view(owner, announced=owner.worker_id in draining), self._resolve_rules(owner).rules
+        store = self.places.store.suspects
+        workers = list({owner.worker_id for owner in orphans})
+        owners = {owner.run_id: owner for owner in (*self.owner_store.list_owners_by_worker(workers), *orphans)}
+        earlier = {run.id: run for run in store.list_unfinished_lost_runs()}
+        judged = []
+        for run_id, owner in owners.items():
+            view = _build_view(owner, announced=owner.worker_id in draining)
+            rules = self._resolve_rules(owner).rules
+            if run_id is None or not _is_counted(lost_runs.decide(view, rules)):
+                continue
+            seen_at = datetime.fromisoformat(owner.seen_at)
+            loss = Loss(worker_id=owner.worker_id, seen_at=seen_at, recovered_at=seen_at + owner.age, reason=cause)
+            run = LostRun(
+                id=run_id,
+                session_id=owner.session_id,
+                losses=(*(earlier[run_id].losses if run_id in earlier else ()), loss),
+                attempts=owner.recovery_attempts + 1,
+                is_on_last_attempt=lost_runs.takes_last_attempt(view, rules),
             )
-        }
-        return found | self.recovery_store.filter_workers_that_took_last_attempts(workers)
+            judged.append(run)
+        return weigh_evidence(store, judged, list(earlier.values()), (), self.lease)
 
-    def _decide(self, owner: OwnerRow, *, cause: str, by: str, announced: bool, isolate: bool) -> RecoveryWrite:
+    def _decide(self, owner: OwnerRow, *, cause: str, by: str, announced: bool, is_suspect: bool) -> RecoveryWrite:
         resolved = self._resolve_rules(owner)
         decision = lost_runs.decide(_build_view(owner, announced=announced), resolved.rules)
         return RecoveryWrite(
@@ -153,8 +167,8 @@ class RecoverOwners:
             reason=_reason(decision, cause),
             by=by,
             policy_from=resolved.sources,
-            counted=not isinstance(decision, Requeue) or decision.counted,
-            suspect=lost_runs.becomes_suspect(owner.recovery_attempts + 1, last_attempt_taken=isolate),
+            counted=_is_counted(decision),
+            suspect=is_suspect,
         )
 
     def _apply(self, writes: Sequence[RecoveryWrite]) -> list[RunTransitionResult | OahError]:
@@ -211,6 +225,10 @@ def _build_view(owner: OwnerRow, *, announced: bool) -> lost_runs.LostRunView:
         owner.uncounted_losses,
         owner.awaits_agents,
     )
+
+
+def _is_counted(decision: lost_runs.Decision) -> bool:
+    return not isinstance(decision, Requeue) or decision.counted
 
 
 def _reason(decision: lost_runs.Decision, cause: str) -> str:

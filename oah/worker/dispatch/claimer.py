@@ -251,13 +251,14 @@ class Claimer:
             if want <= 0:
                 return None
             self._claim_count += 1
-            can_take_suspect = self._table.suspects == 0
+            can_take_suspect = self._table.admits_suspect
             resumes_only = self.new_run_capacity() <= 0
             share = LaneShare((), want) if resumes_only else self._shares.next(want)
             plan = self._plan_claim(share, want)
             sessions = plan.sessions
             self._passed_over = bool(plan.barred)
-            view = ClaimOrderView(share.lanes, want, can_take_suspect, self.intake.takes_released)
+            takes_resumed = self.intake.takes_released and not self._table.suspects
+            view = ClaimOrderView(share.lanes, want, can_take_suspect, takes_resumed)
             order = build_claim_order(view, self._claim_rules, counter=self._claim_count)
             if order:
                 order, sessions = self._limit_claim(order, sessions)

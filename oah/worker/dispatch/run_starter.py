@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.runs.run import ReadyClass
-from oah.core.policy.recovery.lost_runs import is_suspect
+from oah.core.policy.recovery.suspects import is_suspect
 from oah.errors import EpochMismatch, InDoubt, Unavailable
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker, ClaimedSession, FreeRequest, TargetPlacement
@@ -246,9 +246,10 @@ class RunStarter:
     def _build_claims(self, claimed: Sequence[ClaimedSession]) -> list[StartClaim]:
         """Build the start requests.
 
-        If the worker holds no suspect, one request may start one. A session claimed in the suspect class is preferred.
+        If the worker admits a suspect, one request may start one. A session claimed in the suspect class is preferred.
         """
-        can_take_suspect = self._table.suspects == 0
+        has_cleared = any(c.ready_class is ReadyClass.RESUME for c in claimed)
+        can_take_suspect = self._table.admits_suspect and not has_cleared
         chosen = next((c for c in claimed if c.ready_class is ReadyClass.SUSPECT), claimed[0])
         place = self._place
         return [

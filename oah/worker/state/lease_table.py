@@ -17,7 +17,7 @@ from operator import attrgetter
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, SessionId, WorkspaceId
 from oah.core.model.runs.run import ReadyClass, StopReason
-from oah.core.policy.recovery.lost_runs import is_suspect
+from oah.core.policy.recovery.suspects import is_lost_repeatedly, is_suspect
 from oah.ports.broker.protocol import ClaimedSession, HeldLease
 from oah.ports.store.protocol import RunFence, StartedRun, StopRequest
 
@@ -62,6 +62,7 @@ class LeaseEntry:
     agent_id: str | None = None
     fence: RunFence | None = None
     suspect: bool = False
+    is_lost_repeatedly: bool = False
     unconfirmed: bool = False
     """Whether Redis reported the lease as lost. The next SQL mark decides."""
     cancel_requested: bool = False
@@ -132,6 +133,7 @@ class LeaseTable:
             entry.lane = started.session.lane
             entry.workspace_id = run.workspace_id
             entry.suspect = is_suspect(run.recovery_attempts, run.recovery)
+            entry.is_lost_repeatedly = is_lost_repeatedly(run.recovery_attempts)
             entry.fence = RunFence(run.session_id, run.id, run.attempt, token)
             entry.cancel_requested = run.cancel_requested_at is not None
             entry.stop_reason, entry.last_activity_at, entry.kill_after = run.stop_reason, None, None
@@ -184,6 +186,7 @@ class LeaseTable:
             entry = self._get_owned(session_id, token)
             if entry is not None:
                 entry.phase, entry.fence, entry.suspect = LeasePhase.PARKED, None, False
+                entry.is_lost_repeatedly = False
 
     def set_waiting(self, fence: RunFence) -> LeaseEntry | None:
         """Mark a run as waiting, during which it is not a suspect. Return None if it is no longer owned."""
@@ -363,6 +366,30 @@ class LeaseTable:
         """The number of suspects that this worker is executing: runs that may have crashed an earlier worker."""
         with self._lock:
             return sum(map(attrgetter("suspect"), self._entries.values()))
+
+    @property
+    def cleared(self) -> int:
+        """The number of executing runs that were lost repeatedly, but are no suspects."""
+        with self._lock:
+            repeated = filter(attrgetter("is_lost_repeatedly"), self._entries.values())
+            return sum(not each.suspect and each.phase is not LeasePhase.WAITING for each in repeated)
+
+    @property
+    def admits_suspect(self) -> bool:
+        """Whether the worker may start a suspect."""
+        return not (self.suspects or self.cleared)
+
+    def list_suspects(self) -> list[RunFence]:
+        """Return the fences of the executing suspects."""
+        with self._lock:
+            return [each.fence for each in self._entries.values() if each.suspect and each.fence]
+
+    def clear_suspect(self, fence: RunFence) -> None:
+        """Record that an executing run is no longer a suspect."""
+        with self._lock:
+            entry = self._get_owned(fence.session_id, fence.token)
+            if entry is not None and entry.fence == fence:
+                entry.suspect = False
 
     def __len__(self) -> int:
         with self._lock:

@@ -27,6 +27,7 @@ from oah.worker.subsystems.dispatch import Dispatch
 from oah.worker.subsystems.execution import Execution
 from oah.worker.subsystems.leases import Leases
 from oah.worker.subsystems.shared import Shared
+from oah.worker.suspects import Steadiness
 from oah.worker.unsaved_files import UnsavedFiles
 
 log = logging.getLogger(__name__)
@@ -124,6 +125,8 @@ class Control:
         )
         self._retirement = self._build_retirement(execution.unsaved)
         self._release_loops = self._build_release_loops()
+        self._steadiness = Steadiness(context.clock, context.rules.lease)
+        signals.capacity_checked.connect(self._steadiness.tick)
         heartbeat_loop = shared.build_loop("heartbeat", self.beat, context.rules.heartbeat)
         waiting_loop = shared.build_loop("waiting", self._poll_waiting)
         self.loops = [heartbeat_loop, waiting_loop, *self._release_loops]
@@ -154,6 +157,8 @@ class Control:
             capacity.scaler,
             capacity.room,
             suspects=shared.table.suspects,
+            cleared=shared.table.cleared,
+            steady_for=self._steadiness.measure(),
             parked=len(shared.warm_agents) + len(shared.waiting),
             cordoned=shared.intake.cordoned,
             cordon=self.cordons.stored,

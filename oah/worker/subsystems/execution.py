@@ -39,6 +39,7 @@ from oah.worker.execution.worker_breakers import WorkerBreakers
 from oah.worker.subsystems.capacity import Capacity
 from oah.worker.subsystems.dispatch import Dispatch
 from oah.worker.subsystems.shared import Shared
+from oah.worker.suspects import follow_suspects
 from oah.worker.unsaved_files import UnsavedFiles
 
 
@@ -135,6 +136,7 @@ class Execution:
     def _review_faults(self) -> None:
         self._program_breaker()
         self._own_breakers()
+        follow_suspects(self._shared.table, self._context.store, self._shared.signals.work_ready)
 
     def _build_guard(self) -> tuple[ContainerGuard | None, list[Loop]]:
         context, shared = self._context, self._shared

@@ -265,7 +265,7 @@ GUARDED = (
     (r"\w+ /v1/sessions/\{session_id\}/files", "run"),
     (r"\w+ /v1/keys", "manage"),
     (r"PUT /v1/caps", "admin"),
-    (r"\w+ /v1/(pauses|caps|breakers)", "operate"),
+    (r"\w+ /v1/(pauses|caps|breakers|suspects)", "operate"),
     (r"POST /v1/(workers|pools|rollouts)|\w+ /v1/queue/(faults|repair)", "admin"),
     (r"GET /v1/(workers|cordons|pools|rollouts|queue|controller|jobs|audit)", "operate"),
     (r"POST /v1/(jobs/|runs/requeue|erasures)", "operate"),

@@ -1,5 +1,8 @@
 """Test when recovered runs resume together, when they are kept apart, and which losses are not counted."""
 
+import json
+from functools import partial
+
 import pytest
 
 from oah.core.model.ids import RunId, SessionId
@@ -102,18 +105,79 @@ def test_uncounted_losses_make_no_suspects_and_are_capped(world: World, monkeypa
     world.check()
 
 
-def test_two_workers_that_took_last_attempts_are_both_isolated(world):
-    submit(world)
-    lost = []
+def start_on_both(world):
+    """Let two workers take half of the runs each, and return how many have started."""
     for worker in (world.workers["w1"], world.workers["w2"]):
-        worker.claim(want=2)
+        worker.claim(want=RUNS // 2)
         worker.start()
-        fragile, _ = world.store.owners.list_owners_by_worker([worker.id])
-        world.sql.execute(f"UPDATE runs SET recovery_max_attempts = 1 WHERE id = '{fragile.run_id}'")
-        owners = world.store.owners.list_owners_by_worker([worker.id])
-        lost += sorted(owners, key=lambda owner: owner.run_id != fragile.run_id)
-    world.kill("w1")
-    world.kill("w2")
-    for expired in (lost[:1], lost[1:]):
-        world.leaders[0].services.recover(expired, cause="worker_lost", by="leader")
-    assert [world.store.runs.get_run(owner.run_id, None).recovery["suspect"] for owner in lost] == [True] * RUNS
+    return len(world.store.owners.list_owners())
+
+
+def lose_both(world):
+    """Recover the two workers' runs one worker after the other."""
+    for name in ("w1", "w2"):
+        world.kill(name, known_dead=True)
+
+
+def count_suspects(world):
+    return sum(run.is_suspect for run in world.store.suspects.list_unfinished_lost_runs())
+
+
+def test_workers_that_are_lost_together_make_suspects_only_with_the_last_attempt(world):
+    submit(world)
+    for suspects in (0, 0, RUNS):
+        assert start_on_both(world) == RUNS
+        lose_both(world)
+        world.lead(0, "review_suspects")
+        assert count_suspects(world) == suspects
+    assert start_on_both(world) == 2
+    world.check()
+
+
+def test_one_outage_spares_the_neighbours_of_a_run_with_one_attempt(world):
+    submit(world)
+    world.sql.execute("UPDATE runs SET recovery_max_attempts = 1")
+    start_on_both(world)
+    lose_both(world)
+    assert count_suspects(world) == RUNS // 2, "the first recovery cannot know of the second"
+    world.lead(0, "review_suspects")
+    assert start_on_both(world) == RUNS
+
+
+def test_suspects_that_an_earlier_release_stored_after_two_outages_resume(world):
+    runs = submit(world)
+    for _ in range(2):
+        start_on_both(world)
+        lose_both(world)
+        world.lead(0, "review_suspects")
+    for run in runs:
+        record = world.store.runs.get_run(run, None).recovery
+        history = [{name: value for name, value in each.items() if name != "seen_at"} for each in record["history"]]
+        stored = json.dumps(record | {"suspect": True, "history": history})
+        world.sql.execute(f"UPDATE runs SET recovery = '{stored}' WHERE id = '{run}'")
+    assert count_suspects(world) == RUNS
+    world.lead(0, "review_suspects")
+    assert start_on_both(world) == RUNS
+
+
+def test_operator_releases_the_suspects_of_a_pool_and_a_workspace(world):
+    submit(world)
+    for _ in range(2):
+        start(world)
+        world.kill("w1", known_dead=True)
+    world.lead(0, "review_suspects")
+    release = partial(world.store.suspects.release_suspects, by="operator")
+    assert [release("shop", None), release(None, "gpu"), release("default", "default")] == [0, 0, RUNS]
+    world.lead(0, "review_suspects")
+    assert start(world) == RUNS
+    world.kill("w1", known_dead=True)
+    assert start(world) == 1
+
+
+def test_suspect_that_was_lost_again_is_not_cleared_by_an_older_verdict(world):
+    submit(world, 1)
+    for _ in range(3):
+        seen = {run.id: run for run in world.store.suspects.list_unfinished_lost_runs()}
+        start(world)
+        world.kill("w1", known_dead=True)
+    assert (world.store.suspects.clear_suspects(seen), count_suspects(world)) == ([], 1)

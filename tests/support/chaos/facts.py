@@ -18,7 +18,7 @@ import psycopg
 from psycopg.rows import dict_row
 
 from oah.client import Client
-from oah.core.policy.recovery.lost_runs import is_suspect
+from oah.core.policy.recovery.suspects import is_lost_repeatedly, is_suspect
 from oah.errors import Unavailable
 from oah.testing import processes
 from oah.testing.ledger import read_ledger
@@ -74,14 +74,13 @@ class StateInspector:
             if each["weight"] < each["slots"] and not (each["cordoned"] or each["draining"] or each["pressure"])
         ]
         active = self.sql(f"SELECT * FROM runs WHERE status IN {OPEN} AND worker_id IS NOT NULL")
-        with_suspect = {row["worker_id"] for row in active if is_suspect(row["recovery_attempts"], row["recovery"])}
         startable = {
             row["id"]: row["session_id"]
             for row in self.sql(_ELIGIBLE)
             for worker in free
             if worker["pool"] == row["pool"]
             and row["owner"] in (None, worker["id"])
-            and not (worker["id"] in with_suspect and is_suspect(row["recovery_attempts"], row["recovery"]))
+            and not any(each["worker_id"] == worker["id"] and _are_kept_apart(each, row) for each in active)
         }
         before, self._sampled_at = self._sampled_at, time.monotonic()
         self._waits.append(WaitSample(min(self._sampled_at - before, 1.0), startable))
@@ -311,3 +310,12 @@ def sample_steady_state(
     client.resume_session(held)
     eventually(lambda: client.run(active)["status"] == "cancelled", within=90, every=0.1, description="it is cancelled")
     return figures, silent
+
+
+def _are_kept_apart(*runs: Any) -> bool:
+    """Return whether one run is a suspect, and the other is one too or was lost repeatedly."""
+    suspects = [is_suspect(each["recovery_attempts"], each["recovery"]) for each in runs]
+    marked = (
+        found or is_lost_repeatedly(each["recovery_attempts"]) for found, each in zip(suspects, runs, strict=True)
+    )
+    return any(suspects) and all(marked)

@@ -240,7 +240,9 @@ class OutageWorld:
         self.places = SessionPlacement(store, broker)
         self.start = StartRuns(store, broker, epochs, telemetry, LEASE, affinity)
         self.settle = SettleRuns(store, broker, epochs, telemetry)
-        self.recover = RecoverOwners(store.owners, store.recovery, self.places, epochs, telemetry, rules, decisions)
+        self.recover = RecoverOwners(
+            store.owners, store.recovery, self.places, epochs, telemetry, rules, decisions, lease=LEASE
+        )
         self.duties = [
             AdvanceBreakers(store.breakers, self.places, is_enabled=bool(delay)),
             ExpireRuns(store.timeouts, store.queues, broker, self.places, telemetry, decisions),

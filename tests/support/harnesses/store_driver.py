@@ -21,7 +21,7 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.run import Outcome, Run, RunClass, RunError, RunStatus
 from oah.core.model.sessions.session import Session, SessionState
-from oah.core.policy.recovery.lost_runs import SUSPECT_AFTER_LOSSES
+from oah.core.policy.recovery.suspects import SUSPECT_AFTER_LOSSES
 from oah.errors import RequestError
 from oah.ports.store.protocol import (
     AcceptedRun,

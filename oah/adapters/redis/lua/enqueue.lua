@@ -14,14 +14,7 @@ end
 
 local function class_up(s, class)
   local better = highest(s.class, class)
-  if s.class == 'suspect' or class == 'suspect' or better == s.class then return end
-  local since = call('ZSCORE', key_since(s.lane, s.class), s.id)
-  unindex_ready(s)
-  s.class = better
-  if since then call('ZADD', key_since(s.lane, better), since, s.id) end
-  index_ready(s)
-  save_session(s)
-  wake(s.lane)
+  if better ~= 'suspect' and better ~= s.class then change_class(s, better) end
 end
 
 local function enqueue_now(s, run, lane, ws, class, priority)

@@ -1,5 +1,5 @@
 -- purpose: Make sessions that have an eligible run in SQL claimable. An idle or held session becomes ready, a leased
---   one records the pending class, and a parked one joins its owner's ready set.
+--   one records the pending class, and a parked one joins its owner's ready set. A cleared suspect changes its class.
 -- each session: session lane ws class score:text? rewrite:flag priority:int
 -- each run: of:int run promoted:flag
 -- repeatable: yes
@@ -31,6 +31,7 @@ local function place(s, lane, ws, class, score, priority)
     set_priority(s, priority)
     to_ready(s, class, score)
   elseif s.state == 'ready' then
+    if s.class == 'suspect' and class ~= 'suspect' then change_class(s, class) end
     repair_ready(s, priority)
   elseif s.state == 'leased' then
     repair_lease(s.id)

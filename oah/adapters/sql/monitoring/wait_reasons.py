@@ -28,7 +28,7 @@ from oah.core.model.runs.run import RunClass, RunStatus, StartReason
 from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.home import session_home_from_dict
 from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage
-from oah.core.policy.recovery.lost_runs import is_suspect
+from oah.core.policy.recovery.suspects import is_lost_repeatedly, is_suspect
 from oah.core.policy.scaling import pod_start
 from oah.ports.store.monitoring.wait_reasons import Diagnosis, ProviderWait, StuckItem, WaitDetails
 
@@ -225,6 +225,7 @@ def _wait_state_from_row(
         retried=row.queued_reason == StartReason.RETRIED,
         failed_attempts=row.failed_attempts,
         suspect=is_suspect(row.recovery_attempts, row.recovery),
+        cleared=is_lost_repeatedly(row.recovery_attempts) and row.queued_reason == StartReason.RECOVERED,
         subagent=row.run_class == RunClass.SUBAGENT,
         holds=decode_holds(row.holds),
         breaker=breaker,

@@ -28,7 +28,7 @@ from oah.adapters.sql.db.statements import (
     build_queue_state,
 )
 from oah.adapters.sql.postgres.cursor import BatchCursor
-from oah.core.policy.recovery.lost_runs import SUSPECT_AFTER_LOSSES
+from oah.core.policy.recovery.suspects import SUSPECT_AFTER_LOSSES
 
 LOCK_ONLY = "SELECT id FROM sessions WHERE id = ANY(%(sessions)s) ORDER BY id FOR NO KEY UPDATE"
 _ANY_PAUSE = "EXISTS (SELECT FROM pauses) OR EXISTS (SELECT FROM budgets WHERE exhausted_until > now())"
@@ -39,9 +39,9 @@ SELECT kind, subject FROM pauses
 UNION ALL SELECT 'workspace', workspace_id FROM budgets WHERE exhausted_until > now()
 """
 
-# See `oah.core.policy.recovery.lost_runs.is_suspect`.
-_SUSPECT = f"""(recovery_attempts >= {SUSPECT_AFTER_LOSSES}
-  OR recovery_attempts > 0 AND recovery ->> 'suspect' IS DISTINCT FROM 'false') AS suspect"""
+# See `oah.core.policy.recovery.suspects.is_suspect`.
+_SUSPECT = "(recovery_attempts > 0 AND recovery ->> 'suspect' IS DISTINCT FROM 'false') AS suspect"
+_CLEARED = f"(recovery_attempts >= {SUSPECT_AFTER_LOSSES} AND queued_reason = 'recovered') AS cleared"
 _FIRST_ELIGIBLE = f"""(SELECT id, status, deferred, {_SUSPECT} FROM runs
   WHERE session_id = c.session_id AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1)"""
 _ACTIVE_RUN = "FROM runs WHERE session_id = c.session_id AND status IN ('running', 'waiting_tool') LIMIT 1"
@@ -95,12 +95,12 @@ _FENCE = """r.id = ANY(ARRAY[c.run_id]) AND r.status || '' IN ('running', 'waiti
   AND (r.session_id, r.attempt, r.claim_token) IS NOT DISTINCT FROM (c.session_id, c.attempt, c.token)"""
 
 # The arguments of `build_queue_state` for session `s`.
-_QUEUE_COLUMNS = """CASE WHEN f.suspect THEN 'suspect' WHEN f.class_rank = 0 THEN f.class
+_QUEUE_COLUMNS = """CASE WHEN f.suspect THEN 'suspect' WHEN f.cleared THEN 'resume' WHEN f.class_rank = 0 THEN f.class
     WHEN f.class_rank > 0 THEN (SELECT class FROM runs WHERE session_id = s.id AND status = 'queued' AND NOT deferred
       ORDER BY class_rank LIMIT 1) END,
   s.held, s.holds, (SELECT (extract(epoch FROM clock_timestamp()) * 1000000)::bigint), s.event_seq,
   coalesce(f.priority, 0)"""
-_QUEUE_HEAD = f"""LEFT JOIN LATERAL (SELECT {_SUSPECT}, priority, class, class_rank FROM runs
+_QUEUE_HEAD = f"""LEFT JOIN LATERAL (SELECT {_SUSPECT}, {_CLEARED}, priority, class, class_rank FROM runs
   WHERE session_id = s.id AND status = 'queued' AND NOT deferred {{}} ORDER BY position LIMIT 1) f ON true"""
 
 SETTLE = f"""

@@ -36,7 +36,7 @@ from oah.adapters.sql.schema.runs import (
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import RecoveryState, Run, RunError, RunStatus, StartReason
-from oah.core.policy.recovery.lost_runs import is_suspect
+from oah.core.policy.recovery.suspects import is_suspect
 from oah.ports.store.protocol import RecoveryAction, RecoveryWrite, RunTransitionResult
 
 MAX_HISTORY_ENTRIES = 10
@@ -214,6 +214,7 @@ def _build_recovery_record(run: Run, write: RecoveryWrite, action: RecoveryActio
         "attempt": run.attempt,
         "worker": write.owner.worker_id,
         "at": timestamp,
+        "seen_at": write.owner.seen_at,
         "decision": _STATE[action].value,
         "reason": write.reason,
     }

@@ -12,7 +12,6 @@ from sqlalchemy.exc import IntegrityError
 from oah.adapters.sql.columns import in_values, now
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.recovery.lost_sessions import recover_sessions
-from oah.adapters.sql.recovery.owners import read_count
 from oah.adapters.sql.schema.runs import (
     RECOVERED,
     dispatch_epochs,
@@ -22,7 +21,6 @@ from oah.adapters.sql.schema.runs import (
     workspaces,
 )
 from oah.core.model.ids import EpochId, WorkerId
-from oah.core.model.runs.run import RecoveryState
 from oah.ports.store.fleet.commands import CommandKind
 from oah.ports.store.protocol import RecoveryWrite, RunTransitionResult
 
@@ -72,16 +70,6 @@ class RecoveryRepository(Repository):
             records = connection.scalars(select(runs.c.recovery).where(text(RECOVERED), is_recent)).all()
         entries = (entry for each in records for entry in (each or {}).get("history") or ())
         return Counter((each["worker"], each.get("decision", "")) for each in entries if each.get("worker") in workers)
-
-    def filter_workers_that_took_last_attempts(self, workers: Collection[WorkerId]) -> set[WorkerId]:
-        # The newest history entry in a run's recovery record names the lost worker.
-        statement = select(runs.c.recovery).where(
-            text(RECOVERED), runs.c.recovery_state == RecoveryState.REQUEUED, runs.c.ended_at.is_(None)
-        )
-        with self._database.read() as connection:
-            records = connection.execute(statement).scalars().all()
-        spent = [each for each in records if 0 < read_count(each, "max_attempts") <= read_count(each, "attempts")]
-        return {entry.get("worker") for each in spent for entry in (each.get("history") or ())[-1:]} & set(workers)
 
     def deployment_id(self) -> str:
         # The name joins the database's name and the time at which the first migration created the default workspace.

@@ -22,19 +22,19 @@ from oah.adapters.sql.db.statements import (
 )
 from oah.adapters.sql.sqlite.connections import now_us
 from oah.adapters.sql.sqlite.submit import COUNT_WORKSPACE
-from oah.core.policy.recovery.lost_runs import SUSPECT_AFTER_LOSSES
+from oah.core.policy.recovery.suspects import SUSPECT_AFTER_LOSSES
 
 OWNER = "SELECT worker_id, claim_token, parked, now_us() - seen_at FROM session_owners WHERE session_id = ?"
 ACTIVE = """
 SELECT worker_id, claim_token, now_us() - started_at FROM runs
 WHERE session_id = ? AND status IN ('running', 'waiting_tool')
 """
-# See `oah.core.policy.recovery.lost_runs.is_suspect`.
-_SUSPECT = f"""CASE WHEN recovery_attempts = 0 THEN 0
-  WHEN recovery_attempts < {SUSPECT_AFTER_LOSSES} AND json_valid(recovery)
-  THEN json_type(recovery, '$.suspect') IS NOT 'false' ELSE 1 END"""
+# See `oah.core.policy.recovery.suspects.is_suspect`.
+_SUSPECT = """CASE WHEN recovery_attempts = 0 THEN 0
+  WHEN json_valid(recovery) THEN json_type(recovery, '$.suspect') IS NOT 'false' ELSE 1 END"""
 FIRST_ELIGIBLE = f"""
-SELECT id, {_SUSPECT}, queued_reason, priority FROM runs
+SELECT id, {_SUSPECT}, queued_reason, priority,
+  recovery_attempts >= {SUSPECT_AFTER_LOSSES} AND queued_reason = 'recovered' FROM runs
 WHERE session_id = ? AND status = 'queued' AND NOT deferred ORDER BY position LIMIT 1
 """
 HIGHEST_CLASS = """
@@ -155,7 +155,7 @@ class SqliteExecution(PortableStatements):
         )
         if claim.held or active is not None or first is None or (owner is not None and owner[1] != claim.token):
             return not_started
-        run_id, suspect, reason, _ = first
+        run_id, suspect, reason, *_ = first
         if suspect and not claim.suspect_place:
             return not_started
         now = now_us()
@@ -214,7 +214,10 @@ class SqliteExecution(PortableStatements):
         first = self._fetch_one(FIRST_ELIGIBLE, session)
         if first is None:
             return None, 0
-        return "suspect" if first[1] else str(self._fetch_one(HIGHEST_CLASS, session)[0]), first[3]
+        _, is_suspect, _, priority, is_cleared = first
+        if is_suspect or is_cleared:
+            return "suspect" if is_suspect else "resume", priority
+        return str(self._fetch_one(HIGHEST_CLASS, session)[0]), priority
 
     def active_sessions(self, sessions: Sequence[str]) -> set[str]:
         """Return the given sessions that have an active run."""

@@ -63,7 +63,7 @@ def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str
 
 
 @click.command()
-@click.argument("kind", metavar="KIND", type=click.Choice([*_KINDS.choices, "breaker"]))
+@click.argument("kind", metavar="KIND", type=click.Choice([*_KINDS.choices, "breaker", "suspects"]))
 @click.argument("name", required=False)
 @json_option
 @pass_connection
@@ -71,7 +71,12 @@ def resume(connection: Connection, /, kind: str, name: str | None, *, as_json: b
     """Start runs again after a pause.
 
     KIND and NAME are the same as for `oah pause`. `oah resume breaker ID` closes a circuit breaker.
+    `oah resume suspects [POOL]` lets the recovered runs that are kept apart share workers again.
     """
+    if kind == "suspects":
+        released = connection.client.release_suspects(name)
+        _print_result(released, f"{released['runs']} suspect(s) released", as_json=as_json)
+        return
     _validate_target(kind, name)
     client = connection.client
     if kind == "breaker":

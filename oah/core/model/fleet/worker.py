@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import StrEnum
 
 from oah.core.model.dispatch.breaker import WorkerFault
@@ -131,7 +131,11 @@ class WorkerReport:
     reserved: int = 0
     """Idle slots that only subagents and resuming runs may use."""
     suspects: int = 0
-    """Suspect runs on the worker. While it has one, it accepts no other."""
+    """Suspect runs on the worker. While it has one, it accepts neither another nor a cleared run."""
+    cleared: int = 0
+    """Runs on the worker that were lost repeatedly, but are no suspects. While it has one, it accepts no suspect."""
+    steady_for: timedelta | None = None
+    """The time for which the worker's process has run without a stall. Releases up to 0.10.0 do not report it."""
     protection: Protection | None = None
     """The result of the worker's startup probes. Workers of releases before 0.5.0 do not report it."""
     use: WorkerUse | None = None

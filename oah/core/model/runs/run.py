@@ -50,7 +50,7 @@ class ReadyClass(StrEnum):
     """The scheduling class of a ready session: that of its most urgent waiting run, or an internal class."""
 
     RESUME = "resume"
-    """A parked session whose wait is over, or a ready one whose run a rollout has released."""
+    """A parked session whose wait is over, or a ready one whose run a rollout or repeated outages interrupted."""
     INTERACTIVE = "interactive"
     SUBAGENT = "subagent"
     BACKGROUND = "background"

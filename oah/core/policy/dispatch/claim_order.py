@@ -43,7 +43,7 @@ class ClaimOrderView:
     idle: int
     suspect_place: bool = True
     takes_released: bool = True
-    """Whether the worker claims the `resume` class, which holds the runs that a rollout has interrupted."""
+    """Whether the worker claims the `resume` class, whose runs a rollout or repeated outages interrupted."""
 
 
 @cache

@@ -494,6 +494,27 @@ def describe_flood(backlog: Backlog, pool: str, since: datetime, slots: int) -> 
     )
 
 
+def is_full(lane: Lane, workers: Iterable[WorkerReport]) -> bool:
+    """Return whether no worker has room for another run of a lane."""
+    return not any(each.serves(lane) and each.free_capacity_for(lane.profile, subagent=False) for each in workers)
+
+
+def describe_suspects(pool: str, count: str, ages: Mapping[RunId, timedelta], now: datetime) -> DetectedProblem:
+    """Return the problem of recovered runs that wait beside free slots, because suspects are kept apart."""
+    return DetectedProblem(
+        kind=ProblemKind.LONG_WAITS,
+        cause="suspects",
+        culprit=pool,
+        pool=pool,
+        since=now - max(ages.values()),
+        runs=len(ages),
+        summary=f"{count} recovered run(s) of pool {pool} wait beside free slots, because a run may have crashed their "
+        "workers, and each worker executes only one suspect at a time. If no run was the cause, release them",
+        commands=(format_command("resume", "suspects", pool),),
+        checks={"stuck_waiting": Severity.WARNING},
+    )
+
+
 def count_charged_runs(workers: Iterable[WorkerReport], workspace_id: WorkspaceId, pool: str) -> int:
     """Count a workspace's waiting runs on the pool's crowded workers.
 

@@ -127,6 +127,7 @@ class WaitingRunView:
     retried: bool = False
     failed_attempts: int = 0
     suspect: bool = False
+    cleared: bool = False
     subagent: bool = False
     home: SessionHome | None = None
     holds: Mapping[HoldReason, datetime | None] = field(default_factory=dict)
@@ -179,7 +180,7 @@ def explain_queued_runs(views: Sequence[WaitingRunView]) -> list[WaitReason]:
             return blocked
         home = view.home
         pinned = None if home is None or home.pinned_location is None else (home.pinned_location, home.host)
-        needs = (view.lane, view.workspace_id, pinned, _find_full_cap(view), view.suspect, view.subagent)
+        needs = (view.lane, view.workspace_id, pinned, _find_full_cap(view), view.suspect, view.cleared, view.subagent)
         if needs not in verdicts:
             verdicts[needs] = _check_workers(view)
         return _add_new_workers(verdicts[needs], view.new_workers)
@@ -341,7 +342,7 @@ def _check_workers(view: WaitingRunView) -> WaitReason:
     if not healthy:
         return _build_pressure_reason(accepting, view.lane)
     with_room = [w for w in healthy if w.free_capacity_for(view.lane.profile, subagent=view.subagent)]
-    if all(view.suspect and w.suspects for w in with_room):
+    if all(w.suspects or w.cleared if view.suspect else view.cleared and w.suspects for w in with_room):
         return _build_slot_reason(accepting, view)
     return _check_worker_breakers(view, with_room) or _check_leader(view)
 

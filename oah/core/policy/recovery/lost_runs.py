@@ -7,10 +7,7 @@ waiting for a tool is requeued only under `requeue_all`, because the tool may al
 The loss of a worker that had announced a drain is not the run's fault. Such a requeue uses no recovery attempt, up to
 `MAX_UNCOUNTED_LOSSES` times.
 
-Runs that are lost together may start together on the next worker, although one of them may have caused the crash. A run
-therefore becomes a *suspect* at its second counted loss, and a worker executes only one suspect at a time. If a loss
-uses up the last recovery attempt of any run, all runs of that worker become suspects at once. The run with no attempts
-left then cannot share a worker with the culprit again.
+`suspects.py` decides which of the requeued runs are kept apart.
 """
 
 from __future__ import annotations
@@ -18,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
 
 from oah.core.model.runs.run import RecoveryStrategy, RunStatus
 
@@ -30,8 +26,6 @@ TOOL_MAY_HAVE_ACTED = "waiting_tool_manual_resume_required"
 """Reason recorded when a run is quarantined because it waited for a tool."""
 ATTEMPTS_EXHAUSTED = "max_attempts_exhausted"
 """Reason recorded when a run is quarantined because it has used up its recovery attempts."""
-SUSPECT_AFTER_LOSSES = 2
-"""Number of counted losses at which every run becomes a suspect."""
 MAX_UNCOUNTED_LOSSES = 20
 """Number of a run's losses to draining workers that are not counted. The cap ends a run that provokes such losses."""
 
@@ -189,21 +183,3 @@ def takes_last_attempt(view: LostRunView, rules: RecoveryRules) -> bool:
     """Return whether this loss requeues the run, but the next one would quarantine it."""
     decision = decide(view, rules)
     return isinstance(decision, Requeue) and decision.counted and view.recovery_attempts + 1 >= rules.max_attempts
-
-
-def becomes_suspect(recovery_attempts: int, *, last_attempt_taken: bool) -> bool:
-    """Return whether a run is a suspect after a counted loss, which `recovery_attempts` includes.
-
-    `last_attempt_taken` says whether the loss of the worker left any of its runs without attempts.
-    """
-    return last_attempt_taken or recovery_attempts >= SUSPECT_AFTER_LOSSES
-
-
-def is_suspect(recovery_attempts: int, record: Mapping[str, Any] | None) -> bool:
-    """Return whether a stored run is a suspect. The start statements repeat this rule in SQL.
-
-    Releases up to 0.3.0 do not write `suspect` to the recovery record, and treat every recovered run as one.
-    """
-    if not 0 < recovery_attempts < SUSPECT_AFTER_LOSSES:
-        return recovery_attempts > 0
-    return (record or {}).get("suspect") is not False

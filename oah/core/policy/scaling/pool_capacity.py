@@ -72,7 +72,7 @@ def count_missing_suspect_slots(workers: Sequence[WorkerReport], *, ready: int, 
     suspects, and `demand` is the number of slots that the pool needs without this rule.
     """
     serving = [worker for worker in workers if not (worker.cordoned or worker.draining)]
-    needed = ready + sum(1 for worker in serving if worker.suspects)
+    needed = ready + sum(1 for worker in serving if worker.suspects or worker.cleared)
     size = max((worker.capacity for worker in workers), default=1)
     return max((needed - 1) * size + 1 - demand, 0)
 

@@ -28,6 +28,7 @@ class WaitDetails:
     retried: bool
     failed_attempts: int
     suspect: bool
+    cleared: bool
     holds: Mapping[HoldReason, datetime | None]
     before: BlockingRun | None
     caps: tuple[CapUsage, ...] = ()

@@ -107,6 +107,7 @@ def test_requeue_keeps_the_place_and_writes_the_record(store_driver: StoreDriver
     assert run.recovery_state is RecoveryState.REQUEUED
     assert run.recovery is not None
     at = run.recovery["last_recovered_at"]
+    assert run.recovery["history"][0].pop("seen_at") <= at
     assert run.recovery == {
         "state": "requeued",
         "strategy": "requeue_running",

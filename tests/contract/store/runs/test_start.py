@@ -13,7 +13,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.runs.run import RunStatus, StartReason
 from oah.core.model.sessions.session import HoldReason
-from oah.core.policy.recovery.lost_runs import is_suspect
+from oah.core.policy.recovery.suspects import is_suspect
 from oah.ports.store.protocol import (
     AlreadyActive,
     CancelResult,
@@ -82,7 +82,7 @@ def test_every_session_of_a_batch_gets_its_own_answer(store_driver: StoreDriver)
         (1, '{"suspect": false}', False),
         (1, '{"suspect": true}', True),
         (1, '{"attempts": 1}', True),  # recovered by 0.3.0
-        (2, '{"suspect": false}', True),  # recovered again by 0.3.0
+        (2, '{"suspect": false}', False),  # cleared after two outages
     ],
 )
 def test_sql_and_policy_agree_on_suspects(store_driver: StoreDriver, losses: int, record: str, suspect: bool) -> None:

@@ -72,3 +72,13 @@ def test_worker_starts_at_most_one_suspect(has_suspect):
     assert [each.suspect_place for each in claims] == [False, not has_suspect]
     [(_, (_, releases), _)] = worker.redis.calls
     assert {each.ready_class for each in releases} == {ReadyClass.SUSPECT}
+
+
+@pytest.mark.parametrize("is_in_same_claim", [True, False])
+def test_worker_starts_no_suspect_beside_a_cleared_run(is_in_same_claim):
+    worker = Worker(start=[[SessionSuspect("ses_1"), SessionSuspect("ses_2")]])
+    worker.table.record_start(started("ses_0", "old"), "old", begun_at=0).is_lost_repeatedly = not is_in_same_claim
+    other = ClaimedSession("ses_1", "token", False, ReadyClass.RESUME) if is_in_same_claim else CLAIM
+    worker.start(other, ClaimedSession("ses_2", "token", False, ReadyClass.SUSPECT))
+    [(_, (_, _, claims), _)] = worker.store.calls
+    assert [each.suspect_place for each in claims] == [False, False]

@@ -16,6 +16,17 @@ local function unindex_ready(s)
   if call('EXISTS', ready) == 0 then leave_ring(s.lane, s.class, s.ws) end
 end
 
+-- Move a ready session to another class. It keeps its place and its age.
+local function change_class(s, class)
+  local since = call('ZSCORE', key_since(s.lane, s.class), s.id)
+  unindex_ready(s)
+  s.class = class
+  if since then call('ZADD', key_since(s.lane, class), since, s.id) end
+  index_ready(s)
+  save_session(s)
+  wake(s.lane)
+end
+
 -- Remove the session's host affinity.
 local function unbind(s)
   if not host_of(s.lane) then return end

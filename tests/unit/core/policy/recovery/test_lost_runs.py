@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from oah.core.model.runs.run import RunStatus
 from oah.core.policy.recovery.lost_runs import (
-    SUSPECT_AFTER_LOSSES,
     Cancel,
     DropOwner,
     Fail,
@@ -20,7 +19,6 @@ from oah.core.policy.recovery.lost_runs import (
     Source,
     Strategy,
     decide,
-    is_suspect,
     parse_override,
     resolve,
     takes_last_attempt,
@@ -148,20 +146,6 @@ def test_empty_or_unknown_override_is_ignored() -> None:
     assert resolve(deployment).rules == deployment
     assert parse_override(None, None) == parse_override("of_a_later_release", None) == Override()
     assert parse_override("requeue_all", 0) == Override(Strategy.REQUEUE_ALL, 0)
-
-
-@pytest.mark.parametrize(
-    ("losses", "record", "expected"),
-    [
-        (0, None, False),
-        (1, None, True),
-        (1, {"suspect": True}, True),
-        (1, {"suspect": False}, False),
-        (SUSPECT_AFTER_LOSSES, {"suspect": False}, True),
-    ],
-)
-def test_recovered_run_is_a_suspect_unless_its_record_says_otherwise(losses, record, expected) -> None:
-    assert is_suspect(losses, record) is expected
 
 
 @pytest.mark.parametrize(("losses", "expected"), [(1, False), (2, True), (3, False)])

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass, field
+from datetime import timedelta
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,11 +20,12 @@ from oah.core.policy.recovery.lost_runs import (
     RecoveryRules,
     Requeue,
     Strategy,
-    becomes_suspect,
     decide,
     takes_last_attempt,
 )
+from oah.core.policy.recovery.suspects import Loss, LostRun, find_suspects
 from tests.support.examples import examples
+from tests.support.samples.run_values import at
 
 WORKERS, SLOTS, HARMLESS = 3, 4, 6
 Step = tuple[int, int]
@@ -40,6 +42,7 @@ class Run:
     suspect: bool = False
     quarantined: bool = False
     interrupted_by: list[Run] = field(default_factory=list)
+    losses: list[Loss] = field(default_factory=list)
 
     @property
     def loss(self) -> tuple[LostRunView, RecoveryRules]:
@@ -54,6 +57,7 @@ class Fleet:
 
     runs: list[Run]
     protect: bool = True
+    crashes: int = 0
     workers: list[list[Run]] = field(default_factory=lambda: [[] for _ in range(WORKERS)])
 
     def step(self, worker: int, choice: int) -> None:
@@ -72,13 +76,19 @@ class Fleet:
 
     def crash(self, worker: int, culprit: Run) -> None:
         lost, self.workers[worker] = self.workers[worker], []
-        last_attempt_taken = self.protect and any(takes_last_attempt(*run.loss) for run in lost)
+        self.crashes += 1
+        records = []
+        for run in lost:
+            run.losses.append(Loss(worker_id=str(worker), seen_at=at(60 * self.crashes), recovered_at=at(0)))
+            fields = {"attempts": len(run.losses), "is_on_last_attempt": self.protect and takes_last_attempt(*run.loss)}
+            records.append(LostRun(id=id(run), session_id="s", losses=run.losses, **fields))
+        suspects = find_suspects(records, (), timedelta(seconds=30))
         for run in lost:
             run.interrupted_by.append(culprit)
             match decide(*run.loss):
                 case Requeue():
                     run.recovered += 1
-                    run.suspect = becomes_suspect(run.recovered, last_attempt_taken=last_attempt_taken)
+                    run.suspect = id(run) in suspects
                 case Quarantine():
                     run.quarantined = True
                 case other:

@@ -1,0 +1,30 @@
+"""Store interface for the evidence about suspects. See `oah.core.policy.recovery.suspects`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Protocol
+
+from oah.core.model.ids import RunId, WorkspaceId
+from oah.core.policy.recovery.suspects import LostRun
+
+
+class SuspectStore(Protocol):
+    """Reads the runs that have lost a worker, and clears suspects. Only a recovery makes one."""
+
+    def list_unfinished_lost_runs(self) -> list[LostRun]:
+        """Return the unfinished runs that have used a recovery attempt."""
+        ...
+
+    def list_ended_lost_runs(self, since: datetime) -> list[LostRun]:
+        """Return the runs that have used a recovery attempt, and have ended since that time."""
+        ...
+
+    def clear_suspects(self, found: Mapping[RunId, LostRun]) -> list[RunId]:
+        """Clear these suspects, except those that were lost again since they were read. Return the cleared ones."""
+        ...
+
+    def release_suspects(self, workspace_id: WorkspaceId | None, pool: str | None, *, by: str) -> int:
+        """Clear all suspects of a workspace and a pool for an operator, and return their number. None means any."""
+        ...
