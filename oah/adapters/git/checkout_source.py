@@ -9,22 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from oah.adapters.git.command import UPSTREAM_REF
+from oah.adapters.git.clone.salvage import verify_history
 from oah.adapters.git.remote import GitRemote
-
-_VERIFY_HISTORY = f"""
-export GIT_CONFIG_GLOBAL=/dev/null XDG_CONFIG_HOME=/nonexistent
-if ! is_complete --all; then
-  GIT_REF_PARANOIA=1 g for-each-ref --format='%(refname)' refs/remotes {UPSTREAM_REF} | while read -r ref; do
-    is_complete "$ref" || g update-ref --no-deref -d "$ref"
-  done
-fi
-g rev-list --objects --quiet --all --indexed-objects $(g stash list --format=%H) || exit
-[ ! -d .git/modules ] || find .git/modules -type d -name objects -prune | while read -r objects; do
-  [ ! -e "${{objects%objects}}HEAD" ] ||
-    g --git-dir="${{objects%objects}}" --work-tree=. rev-list --objects --quiet --branches HEAD -- || exit
-done
-"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,4 +27,4 @@ class GitCheckoutSource:
         self.connect(into.resolve()).copy_checkout(commit or self.base_commit)
 
     def verify_history(self, top: Path) -> None:
-        self.connect(top.resolve()).clone.shell(_VERIFY_HISTORY)
+        verify_history(self.connect(top.resolve()).clone.shell)

@@ -10,7 +10,8 @@ from pathlib import Path
 
 from oah.adapters.git.cache import RepositoryCache, locate_cache, prune_caches
 from oah.adapters.git.checkout_source import GitCheckoutSource
-from oah.adapters.git.clone import GitClone
+from oah.adapters.git.clone.parts import GitClone
+from oah.adapters.git.clone.shell import CloneShell
 from oah.adapters.git.mirrors import GitMirrors, format_url_rules
 from oah.adapters.git.remote import GitRemote, require_allowed
 from oah.adapters.git.support_files import VariableFiles
@@ -60,9 +61,18 @@ class GitCheckouts:
         top, home = resolve_path(place.cwd), resolve_path(place.home)
         write_url_rules(home, format_url_rules(reads, _find_tmp(place), own_url=repository.url), self.user)
         configure_home(home, read_user_config(self.search_path), self.user)
-        remote = self._connect(session, repository, credential, progress, top=top, home=home, env=env, history=history)
-        clone = replace(remote.clone, filter_variables=filter_variables)
-        return clone, replace(remote, clone=clone)
+        remote = self._connect(
+            session,
+            repository,
+            credential,
+            progress,
+            top=top,
+            home=home,
+            env=env,
+            history=history,
+            filter_variables=filter_variables,
+        )
+        return remote.clone, remote
 
     def open_support(
         self, session: Session, place: PreparedHome, progress: Progress
@@ -73,8 +83,8 @@ class GitCheckouts:
             require_allowed(repository.url, self.allowed)
             return self._open_cache(session, repository, credential, progress)
 
-        run = self._open_clone(session, resolve_path(tmp), home).shell
-        run_in_clone = self._open_clone(session, resolve_path(place.cwd), home).shell
+        run = self._open_shell(session, resolve_path(tmp), home).run
+        run_in_clone = self._open_shell(session, resolve_path(place.cwd), home).run
         shell = VariableFiles(place=place, tmp=tmp, search_path=self.search_path, run=run, run_in_clone=run_in_clone)
         return shell, GitMirrors(tmp=tmp, run=run, open_cache=open_cache)
 
@@ -98,18 +108,22 @@ class GitCheckouts:
         home: Path,
         env: Mapping[str, str] | None = None,
         history: StoredHistory | None = None,
+        filter_variables: FilterVariables = dict,
     ) -> GitRemote:
         prune_caches(self.caches)
         cache = self._open_cache(session, repository, credential, progress, history)
         identity = {name: value for name, value in (env or {}).items() if _IDENTITY.fullmatch(name)}
-        clone = replace(
-            self._open_clone(session, top, home), branch=repository.branch_of(session.id), identity=identity
+        shell = replace(
+            self._open_shell(session, top, home),
+            branch=repository.branch_of(session.id),
+            identity=identity,
+            filter_variables=filter_variables,
         )
-        return GitRemote(git=cache.git, cache=cache, clone=clone, allowed=self.allowed)
+        return GitRemote(git=cache.git, cache=cache, clone=GitClone(shell), allowed=self.allowed)
 
-    def _open_clone(self, session: Session, top: Path, home: Path) -> GitClone:
+    def _open_shell(self, session: Session, top: Path, home: Path) -> CloneShell:
         user = replace(self.user, offline="allowed_hosts" in session.options)
-        return GitClone(top=top, home=home, branch="", user=user, search_path=self.search_path, timeout=self.timeout)
+        return CloneShell(top=top, home=home, branch="", user=user, search_path=self.search_path, timeout=self.timeout)
 
     def _open_cache(
         self,

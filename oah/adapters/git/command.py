@@ -22,7 +22,8 @@ OLDEST_GIT = (2, 34)
 """The first version of git with `add --sparse`."""
 _USAGE_ERROR = 129
 _MAX_MESSAGE_CHARACTERS = 600
-_LIBRARIES = ("stage.sh", "clone.sh", "moves.sh", "history.sh", "salvage.sh", "exchange.sh", "trees.sh")
+SCRIPTS = Path(__file__).with_name("scripts")
+_LIBRARIES = tuple(SCRIPTS / name for name in ("stage.sh", "exchange.sh", "trees.sh"))
 
 
 def name_start_ref(session_id: str) -> str:
@@ -48,24 +49,23 @@ def describe_exit(status: int, errors: bytes) -> str:
     return f"git exited with status {status}: {describe_output(errors)}"
 
 
-def shell_prelude(*settings: str) -> str:
+def shell_prelude(*settings: str, libraries: tuple[Path, ...] = _LIBRARIES) -> str:
     """Return the shell code that precedes OAH's git scripts.
 
     It defines `g`, which runs git with the given `NAME=VALUE` settings. It also defines variables for OAH's refs, and
-    the shared functions from `scripts/`. If `OAH_FILTER_PATH` is set, git's filters get it as their `PATH`.
+    the functions of the `libraries`. If `OAH_FILTER_PATH` is set, git's filters get it as their `PATH`.
     """
     own = ("core.splitIndex=false", "core.safecrlf=false", "gc.auto=0", *settings)
     options = shlex.join((*GIT[1:], *(word for setting in own for word in ("-c", setting))))
     plain = f'g() {{ git {options} "$@"; }}'
     with_path = f'OAH_GIT=$(command -v git); g() {{ PATH=$OAH_FILTER_PATH "$OAH_GIT" {options} "$@"; }}'
-    return f'if [ -z "${{OAH_FILTER_PATH:-}}" ]; then {plain}; else {with_path}; fi\n{_read_functions()}\n'
+    return f'if [ -z "${{OAH_FILTER_PATH:-}}" ]; then {plain}; else {with_path}; fi\n{_read_functions(libraries)}\n'
 
 
 @functools.cache
-def _read_functions() -> str:
+def _read_functions(libraries: tuple[Path, ...]) -> str:
     refs = f"BASE_REF={BASE_REF} UPSTREAM_REF={UPSTREAM_REF} SYNCED_REF={SYNCED_REF} RETIRED_REF={RETIRED_REF}"
-    scripts = Path(__file__).with_name("scripts")
-    return "\n".join([refs, *((scripts / name).read_text(encoding="utf-8") for name in _LIBRARIES)])
+    return "\n".join([refs, *(each.read_text(encoding="utf-8") for each in libraries)])
 
 
 def git_environment(top: Path, search_path: str) -> dict[str, str]:

@@ -43,8 +43,9 @@ from oah.core.policy.storage import shared_bases
 from oah.core.policy.storage.uv_builds import find_outdating_change
 from oah.errors import AgentError, Unavailable
 from oah.ports.blobs import Blobs
+from oah.ports.clone import CloneSetup, CloneState, ReportAdditions
 from oah.ports.homes import PreparedHome
-from oah.ports.repositories import Clone, CloneState, Mirrors, ReportAdditions, SetupTools
+from oah.ports.repositories import Mirrors, SetupTools
 
 _FORMAT = 1
 _SHARED_FORMAT = 2
@@ -89,7 +90,7 @@ class BlobSetupCaches:
         session: Session,
         place: PreparedHome,
         repository: GitRepository,
-        clone: Clone,
+        clone: CloneSetup,
         tools: SetupTools,
         hosts: Sequence[str] | None,
         proxy_url: str | None,
@@ -124,7 +125,7 @@ class BlobSetupCache:
     session: Session
     place: PreparedHome
     repository: GitRepository
-    clone: Clone
+    clone: CloneSetup
     tools: SetupTools
     hosts: Sequence[str] | None
     proxy_url: str | None
@@ -355,7 +356,7 @@ class BlobSetupCache:
             raise PermissionError(f".git/config contains the secret {secret}")
         mentions = {name: writer.mentions for name, writer in writers.items()}
         record: dict[str, Any] = {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config}
-        record |= {"commit": self.clone.head(), "uv_builds": list(map(asdict, list_builds(self._roots, written)))}
+        record |= {"commit": after.git.head, "uv_builds": list(map(asdict, list_builds(self._roots, written)))}
         read = self.mirrors.list_read() if self.repository.reads else []
         self._upload(writers, record | {"reads": {name: self.mirrors.read_refs(name) for name in read}})
 

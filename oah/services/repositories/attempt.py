@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import timedelta
@@ -54,52 +54,69 @@ class AttemptTools(SetupTools, Protocol):
     def save_files(self) -> None:
         """Take a snapshot from which a later attempt starts."""
 
+    def list_uploads(self) -> Collection[str]:
+        """Return the paths that were uploaded to the session since the run started."""
+
     def secret(self, name: str) -> str:
         """Return a secret's current value. For a GitHub App's key, return a token instead."""
 
 
 class SavedFiles:
-    """Takes at most one snapshot for each turn and commit.
-
-    Attributes:
-        head: The commit in the latest snapshot, or None if there is no snapshot of the latest turn.
-    """
+    """Takes at most one snapshot for each turn and commit."""
 
     def __init__(self, tools: AttemptTools) -> None:
         self._tools = tools
-        self.head: str | None = None
+        self._head: str | None = None
 
     def save(self, head: str) -> None:
         """Take a snapshot, unless there is one with this turn and this commit."""
-        if head != self.head:
+        if head != self._head:
             self._tools.save_files()
-            self.head = head
+            self._head = head
+
+    def forget(self) -> None:
+        """Note that a turn has changed the files since the last snapshot."""
+        self._head = None
+
+    @property
+    def has_turn(self) -> bool:
+        """Whether a snapshot has the latest turn."""
+        return self._head is not None
 
 
 class CheckoutRecord:
     """A session's repository state, such as its base and published commits. `store` and `update` also save it."""
 
     def __init__(self, state: Checkout, tools: AttemptTools) -> None:
-        self.state = state
+        self._state = state
         self._tools = tools
+
+    @property
+    def state(self) -> Checkout:
+        """The current state."""
+        return self._state
 
     def store(self, state: Checkout) -> None:
         """Replace the state."""
-        self.state = state
+        self._state = state
         self._tools.save(state)
+
+    def defer(self, **changes: Any) -> None:
+        """Change some fields, and leave them to the next save."""
+        self._state = replace(self._state, **changes)
+
+    def save_unchecked(self) -> None:
+        """Save the state without its check result. If the attempt ends before its check, its files are unchecked."""
+        self._tools.save(replace(self._state, check="not_run", checked_tree=None))
 
     def update(self, **changes: Any) -> None:
         """Change some fields."""
         self.store(replace(self.state, **changes))
 
     def approve(self, approval: Approval) -> None:
-        """Save which automatic runs may publish the session's files. Called before and after a turn.
-
-        The saved state has no check result. If the attempt ends before its check, the files therefore count as
-        unchecked.
-        """
-        self.state = replace(self.state, approval=approval)
-        self._tools.save(replace(self.state, check="not_run", checked_tree=None))
+        """Save which automatic runs may publish the session's files. Called before and after a turn."""
+        self.defer(approval=approval)
+        self.save_unchecked()
 
     def warn(self, text: str) -> None:
         """Add a warning to the run, and keep it for an attempt that resumes after the turn."""

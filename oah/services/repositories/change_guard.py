@@ -21,9 +21,11 @@ from oah.core.policy.changes.tasks import SCHEDULE_WAITS, has_preview
 from oah.core.policy.repositories.change_texts import Overruling
 from oah.core.policy.repositories.publishing import pushed_commits
 from oah.errors import AgentError
-from oah.ports.repositories import Clone, Forge, Remote
+from oah.ports.clone import Clone
+from oah.ports.repositories import Forge, Remote
 from oah.ports.store.changes import ChangeStore, TaskStore
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, read_token, retry
+from oah.services.repositories.branch_sync import warn_of_submodules
 from oah.services.repositories.member_forge import MemberForge
 from oah.services.repositories.script_passes import ScriptPasses
 
@@ -103,7 +105,7 @@ class ChangeGuard:
         publish the files of a script that was cut short.
         """
         run, approval = self._run, record.state.approval
-        if self._script is not None and clone.exists():
+        if self._script is not None and clone.files.exists():
             if approval is None:  # A worker of release 0.7.0 may have added work since the last record.
                 self._script.forget()
             if self._only_publishes:
@@ -112,7 +114,7 @@ class ChangeGuard:
             return
         work = self._tasks.read_work([run.session_id]).get(run.session_id) if record.state.base_commit else None
         if not has_preview(work):
-            record.state = replace(record.state, approval=Approval(run_id=run.id, scope="all"))
+            record.defer(approval=Approval(run_id=run.id, scope="all"))
         elif self._is_unattended and self._publishes and has_preview(work, for_schedule=self._is_scheduled):
             if self._is_scheduled:
                 self._changes.record_refusal(self._key, SCHEDULE_WAITS)
@@ -165,10 +167,10 @@ class ChangeGuard:
         if (url := record.state.pull_request_url) is not None and self._state is not None:
             self._require_open(record, url, self._state)
         base = self._remote.base_head()
-        if not self._has_pulled or self._only_publishes or base is None or clone.contains(base):
+        if not self._has_pulled or self._only_publishes or base is None or clone.history.contains(base):
             return
         try:
-            clone.merge(base)
+            warn_of_submodules(record, clone.history.merge(base))
         except AgentError as error:
             record.warn(f"the run started without the new commits of `{self._remote.base_branch()}`: {error.message}")
 

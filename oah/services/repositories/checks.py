@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from oah.core.model.repositories.repository import (
     Checkout,
@@ -12,21 +12,23 @@ from oah.core.model.repositories.repository import (
 from oah.core.policy.repositories import dependencies
 from oah.core.policy.repositories import publishing as policy
 from oah.errors import AgentError
-from oah.ports.repositories import (
-    Clone,
-)
+from oah.ports.clone import CloneFiles
 from oah.services.repositories.attempt import CheckoutRecord, SavedFiles, digest_text
 from oah.services.repositories.commands import RepositoryCommands
 from oah.services.repositories.session_environment import SessionEnvironment
 
 
-class Checks:
-    """The check of one attempt. Methods raise AgentError.
+@dataclass(frozen=True, slots=True)
+class Checked:
+    """The outcome of a check. `tree` has the checked files with the check's own edits, and is None without a check."""
 
-    Attributes:
-        report: The latest result, or None if the repository has no check.
-        fix_turns: How many turns the run has spent on fixes, in all of its attempts.
-    """
+    tree: str | None = None
+    has_edits: bool = False
+    has_just_failed: bool = False
+
+
+class Checks:
+    """The check of one attempt, and the turns that the run has spent on fixes. Methods raise AgentError."""
 
     def __init__(
         self,
@@ -34,7 +36,7 @@ class Checks:
         commands: RepositoryCommands,
         *,
         record: CheckoutRecord,
-        clone: Clone,
+        clone: CloneFiles,
         files: SavedFiles,
         from_forge: bool,
     ) -> None:
@@ -42,37 +44,76 @@ class Checks:
         self._record, self._clone, self._files = record, clone, files
         self._from_forge = from_forge
         self._has_asked_for_repair = False
-        self.report = CheckReport() if self._repository.check else None
-        self.fix_turns = 0
+        self._report = CheckReport()
 
-    def run(self, *, repeat_failure: bool) -> bool:
-        """Run the check unless its result for these files is known. Return False if it ran and failed."""
-        command = self._repository.check
-        if not command or self.report is None:
-            return True
-        tree, status = self._clone.tree(), self._state.check
+    @property
+    def report(self) -> CheckReport | None:
+        """The latest result, or None if the repository has no check."""
+        return self._report if self._repository.check else None
+
+    @property
+    def fix_turns(self) -> int:
+        """How many turns the run has spent on fixes, in all of its attempts."""
+        return self._report.fix_turns
+
+    def run(self, *, repeat_failure: bool) -> Checked:
+        """Run the check on the files that a turn has left, unless its result for them is known."""
+        if self.report is None:
+            return Checked()
+        tree = self._clone.tree()
+        if self._is_settled(tree, repeat_failure=repeat_failure):
+            return Checked(tree)
+        if self._repository.setup_inputs or self._from_forge:
+            self._commands.set_up_if_needed()
+        tree = self._clone.tree()
+        return self._execute(tree, files=tree)
+
+    def run_on_commit(self, commit: str) -> Checked:
+        """Run the check unless its result for a commit is known. Files that the commit lacks stay out of the result."""
+        if self.report is None:
+            return Checked()
+        tree = self._clone.tree(commit)
+        if self._is_settled(tree, repeat_failure=False):
+            return Checked(tree)
+        files = self._clone.working_tree()
+        self._commands.set_up_if_needed()
+        return self._execute(tree, files=files)
+
+    def keep_result(self, tree: str) -> None:
+        """Report the recorded result if it is for these files, without running the check."""
+        if tree != self._state.checked_tree:
+            self._record.defer(check="not_run", checked_tree=None)
+        self._record.update()
+        self._report = CheckReport(status=self._state.check, fix_turns=self.fix_turns)
+
+    def _is_settled(self, tree: str, *, repeat_failure: bool) -> bool:
+        """Return whether a tree needs no check. Otherwise, forget the last result and save the files."""
+        status = self._state.check
         if tree == self._state.checked_tree and not (repeat_failure and status == "failed"):
             self._record.update()
-            self.report = replace(self.report, status=status)
+            self._report = replace(self._report, status=status)
             return True
-        self.report = CheckReport(fix_turns=self.report.fix_turns)
+        self._report = CheckReport(fix_turns=self.fix_turns)
         if self._state.checked_tree is None and tree == self._clone.base_tree():
             return True
         self._record.update(check="not_run", checked_tree=None)
-        if self._files.head is None:
+        if not self._files.has_turn:
             self._files.save(self._clone.head())
-        if self._repository.setup_inputs or self._from_forge:
-            self._commands.set_up_if_needed()
-        passed, output = self._commands.run("check", command, self._commands.start_directory())
-        self._record.update(check="passed" if passed else "failed", checked_tree=self._clone.tree())
-        self.report = replace(self.report, status=self._state.check, output=output)
-        return passed
+        return False
+
+    def _execute(self, tree: str, *, files: str) -> Checked:
+        """Run the check for `tree`. `files` is the tree of the whole directory before that."""
+        result = self._commands.run("check", self._repository.check or "", self._commands.start_directory())
+        checked = self._clone.add_edits(tree, since=files, without=result.uploads)
+        self._record.update(check="passed" if result.passed else "failed", checked_tree=checked)
+        self._report = replace(self._report, status=self._state.check, output=result.output)
+        return Checked(checked, has_edits=checked != tree, has_just_failed=not result.passed)
 
     def next_fix_prompt(self, *, agent_can_fix: bool) -> str:
         """Return the prompt for another turn after a failed check. Raises `check_failed` if no turn is left."""
         if not (agent_can_fix and self._take_fix_turn()):
             raise self.describe_failure()
-        return policy.fix_prompt(self._repository.check or "", self.report.output if self.report else "")
+        return policy.fix_prompt(self._repository.check or "", self._report.output)
 
     def ask_to_repair_file(self, *, agent_can_fix: bool) -> str | None:
         """Return a prompt, once, if the session has broken the environment file. If it stays broken, warn."""
@@ -98,19 +139,17 @@ class Checks:
 
     def count_fix_turns(self, count: int) -> None:
         """Set the number of turns that have been spent on fixes."""
-        self.fix_turns = count
-        if self.report is not None:
-            self.report = replace(self.report, fix_turns=count)
+        self._report = replace(self._report, fix_turns=count)
 
     def follow_definition(self) -> None:
         """Use the current check command. A recorded result of another command no longer counts."""
         check = "\0".join(self._repository.check_entries) or self._repository.check or ""
-        self._record.state = policy.follow_check(self._state, digest_text(check))
-        self.report = (self.report or CheckReport(fix_turns=self.fix_turns)) if self._repository.check else None
+        state = policy.follow_check(self._state, digest_text(check))
+        self._record.defer(check=state.check, checked_tree=state.checked_tree, checked_with=state.checked_with)
 
     def describe_failure(self) -> AgentError:
         """Return the error for a failed check, with the end of its output."""
-        output = self.report.output[-policy.MAX_ERROR_CHARACTERS :] if self.report else ""
+        output = self._report.output[-policy.MAX_ERROR_CHARACTERS :]
         return AgentError(f"the check `{self._repository.check}` failed: {output}", code="check_failed")
 
     def _take_fix_turn(self) -> bool:

@@ -2,6 +2,8 @@
 
 The turn never blocks a publication: it ends at an approval, a usage limit or its time limit, and the run warns. A run
 that only publishes still waits while the workspace's budget is used up, like any other run.
+
+The publication's files are fixed before this turn, so anything that it writes is left for the next publication.
 """
 
 from __future__ import annotations
@@ -11,11 +13,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from oah.core.model.repositories.branches import PLACEHOLDER_COMMIT
+from oah.core.model.repositories.outgoing import Work
 from oah.core.model.repositories.repository import ChangeTexts
 from oah.core.policy.repositories.change_texts import ask_for_texts, read_texts
 from oah.core.policy.repositories.publishing import describe_check_result
 from oah.errors import AgentError
-from oah.ports.repositories import Clone
+from oah.ports.clone import ClonePublication
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
 
 
@@ -44,12 +47,11 @@ class Descriptions:
     """The agent's texts for one attempt. They are stored, so the agent describes the same files only once."""
 
     def __init__(
-        self, clone: Clone, record: CheckoutRecord, tools: AttemptTools, *, save_files: Callable[[str], None]
+        self, clone: ClonePublication, record: CheckoutRecord, tools: AttemptTools, *, save_files: Callable[[str], None]
     ) -> None:
         self._clone, self._record, self._tools = clone, record, tools
         self._save_files = save_files
         self._texts = ChangeTexts()
-        self._head = ""
 
     @property
     def texts(self) -> ChangeTexts:
@@ -62,7 +64,7 @@ class Descriptions:
             return self._texts
         return replace(self._texts, title=None, body=None)
 
-    def next_prompt(self, request: PublishRequest, check: str | None) -> str | None:
+    def next_prompt(self, request: PublishRequest, work: Work, check: str | None) -> str | None:
         """Return the prompt for the texts that the publication lacks, if any. Call `accept` after that turn.
 
         The files are saved first, so that an attempt that follows a lost one resumes after the run's own turn. A save
@@ -72,7 +74,7 @@ class Descriptions:
         has_pull_request = request.pull_request or state.pull_request_url is not None
         for_pull_request = has_pull_request and not (request.title and request.body is not None)
         with contextlib.suppress(AgentError):  # The commit reports a clone that git cannot read.
-            tree, self._head, known = clone.tree(), clone.head(), state.texts
+            tree, known = work.tree, state.texts
             is_current = known is not None and (known.tree, known.base) == (tree, state.base_commit)
             if known is not None and is_current and known.for_pull_request >= for_pull_request:
                 self._texts = known
@@ -88,22 +90,14 @@ class Descriptions:
                 prompt = ask_for_texts(summary, commit=for_commit, pull_request=for_pull_request, check_result=result)
                 prompt = self._tools.hide(prompt)
         if prompt is not None:
-            clone.write_description_note(f"{self._turn_digest} {self._texts.tree} {self._head}")
-            self._save_files(self._head)
+            self._save_files(work.head)
         return prompt
 
     def accept(self, reply: str | None) -> None:
-        """Take the texts from the reply, which is None if the turn failed, and undo any change that the turn made."""
-        self._undo_changes(self._texts.tree, self._head)
+        """Take the texts from the reply, which is None if the turn failed."""
         if reply is not None:
             self._texts = read_texts(self._tools.hide(reply), self._texts)
             self._record.update(texts=self._texts)
-
-    def recover(self) -> None:
-        """Undo the changes of a describing turn during which the worker was lost."""
-        fields = self._clone.read_description_note().split()
-        if fields[:-2] == [self._turn_digest]:
-            self._undo_changes(*fields[1:])
 
     def forget(self) -> None:
         """Discard the texts, so that the agent is asked again.
@@ -113,19 +107,3 @@ class Descriptions:
         self._texts = ChangeTexts()
         if self._record.state.texts is not None:
             self._record.update(texts=None)
-
-    @property
-    def _turn_digest(self) -> str:
-        """Return the digest of the finished turn that the texts describe.
-
-        It tells this turn's note from one that an earlier run, which was never recovered, has left in the clone.
-        """
-        turn = self._record.state.finished_turn
-        return "none" if turn is None else turn.digest
-
-    def _undo_changes(self, tree: str, head: str) -> None:
-        if kept := self._clone.restore(tree, head):
-            self._record.warn(
-                f"the agent changed files while it described its work; those changes are only in commit {kept[:12]}"
-            )
-        self._clone.write_description_note("")

@@ -1,4 +1,4 @@
-"""Commit and push a session's work, and open or update its pull request.
+"""Push a session's work, and open or update its pull request.
 
 Each push is recorded in SQL before it starts, and the files are saved before it. An attempt that follows a lost one
 therefore pushes the same commit.
@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
-from oah.core.model.repositories.branches import PLACEHOLDER_COMMIT, Branches
+from oah.core.model.repositories.branches import Branches
+from oah.core.model.repositories.outgoing import Work
 from oah.core.model.repositories.repository import (
     Checkout,
     CheckStatus,
@@ -24,213 +25,151 @@ from oah.core.policy.repositories.change_texts import Text, choose_text, enclose
 from oah.core.policy.repositories.filters import check_filters
 from oah.core.policy.repositories.sensitive_files import add_to_status
 from oah.errors import AgentError
-from oah.ports.repositories import (
-    Clone,
-    Forge,
-    PreparedPush,
-    PullRequest,
-    Remote,
-)
+from oah.ports.clone import Clone
+from oah.ports.repositories import Forge, PreparedPush, PullRequest, Remote
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, SavedFiles, read_token, retry
-from oah.services.repositories.branch_sync import BranchSync
 from oah.services.repositories.change_guard import ChangeGuard
 from oah.services.repositories.checks import Checks
-from oah.services.repositories.commands import RepositoryCommands
+from oah.services.repositories.committer import Committer
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
 from oah.services.repositories.sensitive_changes import SensitiveChanges
 from oah.services.repositories.session_environment import SessionEnvironment
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pushed:
+    """The result of a push.
+
+    Attributes:
+        branches: The state before the push.
+        sensitive: The sensitive files of the whole pull request.
+        rejected: The last commit of an earlier proposal that was closed or deleted.
+    """
+
+    publication: Publication
+    branches: Branches
+    sensitive: Sequence[str] = ()
+    rejected: str | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Publisher:
-    """The publication of one attempt, whose result is `publication`. See `RepositoryWorkflow` for the arguments."""
+    """The publication of one attempt. See `RepositoryWorkflow` for the attributes. Methods raise AgentError."""
 
-    def __init__(
-        self,
-        session_id: str,
-        run_id: str,
-        branch: str,
-        *,
-        clone: Clone,
-        remote: Remote,
-        forge: Forge,
-        tools: AttemptTools,
-        record: CheckoutRecord,
-        files: SavedFiles,
-        environment: SessionEnvironment,
-        commands: RepositoryCommands,
-        checks: Checks,
-        sync: BranchSync,
-        descriptions: Descriptions,
-        sensitive: SensitiveChanges,
-        change: ChangeGuard | None,
-        from_forge: bool,
-        closes: int | None,
-    ) -> None:
-        self._session_id, self._run_id, self._branch = session_id, run_id, branch
-        self._clone, self._remote, self._forge, self._tools = clone, remote, forge, tools
-        self._record, self._files, self._sync = record, files, sync
-        self._environment, self._commands, self._checks = environment, commands, checks
-        self._descriptions, self._sensitive, self._change = descriptions, sensitive, change
-        self._from_forge, self._closes = from_forge, closes
-        self._own_commit: str | None = None
-        self.publication: Publication | None = None
+    session_id: str
+    run_id: str
+    branch: str
+    clone: Clone
+    remote: Remote
+    forge: Forge
+    tools: AttemptTools
+    record: CheckoutRecord
+    files: SavedFiles
+    environment: SessionEnvironment
+    checks: Checks
+    committer: Committer
+    descriptions: Descriptions
+    sensitive: SensitiveChanges
+    change: ChangeGuard | None
+    from_forge: bool
+    closes: int | None
 
-    def publish(self, request: PublishRequest) -> None:
-        """Commit, push, and open or update the pull request."""
-        with self._tools.step("publish", self._branch) as data, self._recording_unpublished():
-            before = self._state
-            branches, commit = retry(self._tools, lambda: self._push(request))
-            self.publication = Publication(branch=self._branch, commit=commit)
-            if self._state.hold is not None:
-                self._record.update(hold=None)
-            if omitted := self._clone.list_omitted():
-                self._record.warn(
-                    f"not published: {policy.name_files(omitted)}; the agent can include a file with `git add -f`"
-                )
-            if self._change is not None and branches.is_empty:
-                self._change.withdraw(self._record)
-            elif commit is not None:
-                rejected = find_rejected(branches, before)  # A fork's first push must not look like a deleted branch.
-                url = retry(self._tools, lambda: self._sync_pull_request(request, branches, commit, omitted, rejected))
-                self._record.update(pull_request_url=url or self._state.pull_request_url)
-                self.publication = replace(self.publication, pull_request_url=url)
-            data["output"] = self.publication.pull_request_url or commit or "there is no change to publish"
+    def push(self, request: PublishRequest, work: Work | None) -> Pushed:
+        """Commit and push the files that `Committer.fix_work` has returned."""
+        text = request.title or self.descriptions.texts.commit_message or policy.subject(request.prompt)
+        message = policy.add_trailer(text, self.committer.trailer)
+        before = self._state
+        try:
+            self.committer.commit(message, work)
+            pushed = retry(self.tools, lambda: self._push_head(request, message))
+        except AgentError as error:
+            if error.code in ("hook_failed", "publish_rejected"):
+                self.descriptions.forget()
+            if not policy.keeps_own_commit(error.code, self._state, self.run_id):
+                self.committer.undo()
+            raise
+        if self._state.hold is not None:
+            self.record.update(hold=None)
+        # With the earlier state, a fork's first push does not look like a deleted branch.
+        return replace(pushed, rejected=find_rejected(pushed.branches, before))
+
+    def propose(self, request: PublishRequest, pushed: Pushed) -> Publication:
+        """Name the files that a push has left out, and open, update or withdraw its pull request."""
+        if omitted := self.clone.publication.list_omitted():
+            self.record.warn(
+                f"not published: {policy.name_files(omitted)}; the agent can include a file with `git add -f`"
+            )
+        commit = pushed.publication.commit
+        if self.change is not None and pushed.branches.is_empty:
+            self.change.withdraw(self.record)
+        elif commit is not None:
+            url = retry(self.tools, lambda: self._sync_pull_request(request, pushed, commit, omitted))
+            self.record.update(pull_request_url=url or self._state.pull_request_url)
+            return replace(pushed.publication, pull_request_url=url)
+        return pushed.publication
 
     @contextlib.contextmanager
-    def _recording_unpublished(self) -> Iterator[None]:
+    def recording_unpublished(self, work: Work | None) -> Iterator[None]:
         """Remember files that the block fails to publish, so that a turn that leaves them unchanged tries again."""
         if self._state.unpublished_tree is not None:
-            self._record.update(unpublished_tree=None)
-        tree = self._clone.tree() if self._from_forge else None  # Git cannot run once the time is up.
+            self.record.update(unpublished_tree=None)
         try:
             yield
         except AgentError as error:
             if error.code not in policy.FAULTS_OF_THE_TURN:
                 with contextlib.suppress(AgentError):
-                    self._record.update(unpublished_tree=self._clone.tree())
+                    self.record.update(unpublished_tree=self.clone.files.working_tree())
             raise
         except Exception:
-            if tree is not None and self._tools.is_out_of_time():
-                self._record.update(unpublished_tree=tree)
+            if work is not None and self.from_forge and self.tools.is_out_of_time():  # Git can no longer run.
+                self.record.update(unpublished_tree=work.tree)
             raise
 
-    def _push(self, request: PublishRequest) -> tuple[Branches, str | None]:
-        """Commit and push the work. Return the branches' state before the push, and the commit to report, if any."""
-        clone, trailer = self._clone, f"OAH-Session: {self._session_id}"
-        text = request.title or self._descriptions.texts.commit_message or policy.subject(request.prompt)
-        message = policy.add_trailer(text, trailer)
-        if request.title:  # The server may have refused an earlier subject.
-            clone.undo_unpushed(trailer, " ".join(request.title.split()))
-        if self._checks.report is None and self._repository.setup_inputs:  # Otherwise, the check has done this.
-            self._commands.set_up_if_needed()
-        self._commands.refuse_proxy_address()
-        before = clone.head()
-        try:
-            committed = self._commit(message)
-            self._own_commit = committed if committed != before else None
-            self._files.save(committed)
-            branches, effect = self._commit_checked(request, message)
-            return branches, self._push_head(request, branches, effect)
-        except AgentError as error:
-            if error.code in ("hook_failed", "publish_rejected"):
-                self._descriptions.forget()
-            # Removing the secret or the address from the files, or switching the branch, is then enough.
-            is_undone = error.code in ("publish_contains_proxy", "publish_contains_secret", "publish_incomplete")
-            if is_undone and self._own_commit == clone.head():
-                clone.reset(before)
-            raise
-
-    def _commit(self, message: str, tree: str | None = None) -> str:
-        """Commit `tree`, or else the outstanding changes. Hooks are the repository's code, so they run like a check."""
-        clone = self._clone
-        if not self._repository.hooks:
-            return clone.commit(message, tree)
-        if command := clone.stage(message, tree):
-            files = clone.tree()
-            passed, output = self._commands.run("hooks", command)
-            # A formatter's hook corrects the files and then fails, so it gets a second try.
-            if not passed and clone.tree() != files and (command := clone.stage(message)):
-                passed, output = self._commands.run("hooks", command)
-            if not passed and command:
-                raise _hook_failure("commit", output)
-        return clone.head()
-
-    def _commit_checked(self, request: PublishRequest, message: str) -> tuple[Branches, Proceed]:
-        """Pull, run the check, and commit exactly the checked files. Sign the commit if there is a signing key."""
-        branches, effect = self._sync.run(pushing=True)
-        if self._environment.is_unread:  # The server was unavailable when the run began.
-            retry(self._tools, self._environment.refresh)
-            self._checks.follow_definition()
-        secret = self._repository.signing_secret
-        key = None if secret is None else self._tools.secret(secret)
-        self._commands.set_up_if_needed()
-        if not self._checks.run(repeat_failure=False) and not request.explicit:  # A merge changes the checked files.
-            raise self._checks.describe_failure()
-        self._commands.refuse_proxy_address()  # A hook, the setup or the check may have rewritten a lock file.
-        checked = self._state.checked_tree if self._checks.report else None
-        head = self._commit(message, checked) if checked else branches.head  # The check may have edited files.
-        if branches.base == PLACEHOLDER_COMMIT and not branches.is_empty:
-            self._remote.create_base(key)
-            self._record.warn(
-                f"the repository was empty, so OAH created `{self._remote.base_branch()}` with an empty commit"
-            )
-            head, self._own_commit = self._sync.run(pushing=True)[0].head, None
-        if key is not None:
-            is_own, head = self._own_commit == head, self._remote.sign(key)
-            self._own_commit = head if is_own else None
-        if head != branches.head:
-            branches, effect = self._sync.run(pushing=True)
-        if branches.head != head or (checked and self._clone.tree(head) != checked):
-            raise AgentError("the branch changed after the check", code="repository_unreachable")
-        return branches, effect
-
-    def _run_pre_push_hook(self, head: str, replaces: str | None) -> None:
-        if self._repository.hooks and (command := self._clone.pre_push_command(head, replaces)):
-            passed, output = self._commands.run("hooks", command)
-            if not passed:
-                raise _hook_failure("push", output)
-
-    def _push_head(self, request: PublishRequest, branches: Branches, effect: Proceed) -> str | None:
+    def _push_head(self, request: PublishRequest, message: str) -> Pushed:
+        branches, effect = self.committer.prepare_push(message, may_fail_check=request.explicit)
         head, rejected = branches.head, find_rejected(branches, self._state)
+        nothing = Pushed(publication=Publication(branch=self.branch), branches=branches)
         if branches.is_empty and not branches.unmerged(branches.remote):
-            return None
+            return nothing
         if head == rejected and not request.explicit:
-            self._record.warn(
+            self.record.warn(
                 "the published work was rejected and has not changed; `oah session publish` proposes it again"
             )
-            return None
+            return nothing
         self._report_effects(request, branches, effect, rejected)
         if head != branches.remote:
-            self._files.save(head)
-        with self._remote.prepare_push(head, base=self._state.base_commit, replaces=branches.remote) as push:
+            self.files.save(head)
+        with self.remote.prepare_push(head, base=self._state.base_commit, replaces=branches.remote) as push:
             # A held push shows its patch on the forge, so plain text must be refused before that.
             warnings = check_filters(push.try_filters()) if head != branches.remote else []
-            self._sensitive.inspect(branches, self._repository, push=push, record=self._record, tools=self._tools)
+            sensitive = self.sensitive.inspect(
+                branches, self._repository, push=push, record=self.record, tools=self.tools
+            )
             if head != branches.remote:
                 self._send(push, branches)
         for text in warnings:
-            self._record.warn(text)
-        self._record.update(published_commit=head)
-        return head
+            self.record.warn(text)
+        self.record.update(published_commit=head)
+        return Pushed(publication=Publication(branch=self.branch, commit=head), branches=branches, sensitive=sensitive)
 
     def _send(self, push: PreparedPush, branches: Branches) -> None:
-        self._run_pre_push_hook(branches.head, branches.remote)
-        state = policy.remember_push(self._state, branches.head, self._run_id)
+        self.committer.run_pre_push_hook(branches.head, branches.remote)
+        state = policy.remember_push(self._state, branches.head, self.run_id)
         was_merged = branches.pull_request is not None and branches.pull_request.status == "merged"
-        self._record.store(replace(state, pull_request_url=None) if was_merged else state)
-        push.send(self._tools.find_secret)
-        self._record.state = protect(branches, self._state, branches.head)
+        self.record.store(replace(state, pull_request_url=None) if was_merged else state)
+        push.send(self.tools.find_secret)
+        self.record.defer(protected_commit=protect(branches, self._state, branches.head).protected_commit)
 
     def _report_effects(
         self, request: PublishRequest, branches: Branches, effect: Proceed, rejected: str | None
     ) -> None:
         """Warn about everything that a push drops, proposes again or sends to another base."""
         if effect.dropped:
-            self._record.warn(
+            self.record.warn(
                 f"the push replaces published commits that the agent removed: {policy.name_commits(effect.dropped)}"
             )
         if effect.altered:
-            self._record.warn(
+            self.record.warn(
                 f"the push replaces these commits with copies that differ: {policy.name_commits(effect.altered)}"
             )
         self._list_notes(request, branches, rejected)
@@ -243,9 +182,9 @@ class Publisher:
                 "these commits are proposed again, after their pull request was closed or their branch was deleted: "
                 + policy.name_commits(repeated)
             )
-        ref, base = (self._repository.ref or "").removeprefix("refs/heads/"), self._remote.base_branch()
+        ref, base = (self._repository.ref or "").removeprefix("refs/heads/"), self.remote.base_branch()
         ref = self._state.base_branch or self._repository.base or ref
-        if others := self._remote.list_branches_with(list_new_roots(branches, self._state)):
+        if others := self.remote.list_branches_with(list_new_roots(branches, self._state)):
             notes.append(f"this includes commits of {policy.name_files(others)} that `{base}` lacks")
         if request.pull_request and ref not in ("", "HEAD", base):
             notes.append(
@@ -253,12 +192,13 @@ class Publisher:
                 f" and includes any commits of `{ref}` that `{base}` lacks"
             )
         for note in notes:
-            self._record.warn(note)
-        return [self._tools.hide(note) for note in notes]
+            self.record.warn(note)
+        return [self.tools.hide(note) for note in notes]
 
     def _sync_pull_request(
-        self, request: PublishRequest, branches: Branches, commit: str, omitted: list[str], rejected: str | None
+        self, request: PublishRequest, pushed: Pushed, commit: str, omitted: list[str]
     ) -> str | None:
+        branches = pushed.branches
         repository, known = self._repository, self._state.pull_request_url
         if not request.pull_request and known is None:
             return None
@@ -269,9 +209,9 @@ class Publisher:
                 code="pull_request_failed",
                 hint="give the repository an api_secret",
             )
-        status = self._checks.report.status if self._checks.report else "not_run"
-        texts = self._descriptions.texts
-        if self._from_forge:
+        status = self.checks.report.status if self.checks.report else "not_run"
+        texts = self.descriptions.texts
+        if self.from_forge:
             texts = replace(texts, title=defuse_title(texts.title or ""), body=defuse(visible_text(texts.body or "")))
             topic, prompt, reply = defuse_title(request.topic), defuse_title(request.prompt), request.reply
             request = replace(
@@ -280,16 +220,16 @@ class Publisher:
                 prompt=prompt,
                 reply=defuse(reply, escaped_limit=policy.MAX_DESCRIPTION_CHARACTERS - len(CUT_NOTE)),
             )
-        overrules = self._change.overrules if self._change else "always"
+        overrules = self.change.overrules if self.change else "always"
         title = choose_text(request.title or None, texts.title, overrules)
         body = choose_text(request.body, texts.body, overrules)
         first_title = title or Text(policy.subject(request.prompt if known or branches.retired else request.topic))
-        sensitive = map(self._tools.hide, self._sensitive.proposed)
+        sensitive = map(self.tools.hide, pushed.sensitive)
         pull_request = PullRequest(
             repository=repository.web_address,
-            token=read_token(self._tools, secret),
-            branch=self._branch,
-            base=self._remote.base_branch(),
+            token=read_token(self.tools, secret),
+            branch=self.branch,
+            base=self.remote.base_branch(),
             title=first_title.value,
             description="",
             status=add_to_status(self._write_status(status, commit, omitted), sensitive),
@@ -299,38 +239,32 @@ class Publisher:
             wants_draft=request.draft,
             stays_draft=self._state.draft,
         )
-        if self._change is not None:
-            self._change.await_turn("write")
-        if url := self._forge.update(pull_request):
-            self._record.state = replace(
-                self._state, draft=self._state.draft if request.draft is None else request.draft
-            )
+        if self.change is not None:
+            self.change.await_turn("write")
+        if url := self.forge.update(pull_request):
+            self.record.defer(draft=self._state.draft if request.draft is None else request.draft)
             return url
         if not request.pull_request or branches.is_empty:
             return None
-        if self._change is not None:
-            self._change.approve_creation(self._record)
+        if self.change is not None:
+            self.change.approve_creation(self.record)
         # A known pull request has ended, even if the forge could not tell that before the push.
-        rejected = rejected or (branches.synced if known else None)
+        rejected = pushed.rejected or (branches.synced if known else None)
         text = enclose(first_title, body or Text(policy.quote_reply(request.reply)))
         notes = self._list_notes(request, branches, rejected)
-        description = policy.add_footer(text, self._session_id, notes, closes=self._closes)
-        self._record.state = replace(self._state, draft=bool(request.draft))
-        return self._forge.create(replace(pull_request, description=description))
+        description = policy.add_footer(text, self.session_id, notes, closes=self.closes)
+        self.record.defer(draft=bool(request.draft))
+        return self.forge.create(replace(pull_request, description=description))
 
     def _write_status(self, status: CheckStatus, commit: str, omitted: Sequence[str]) -> str:
-        line = policy.status_line(self._repository.check, status, commit, list(map(self._tools.hide, omitted)))
-        broken = self._environment.find_broken_edit()
+        line = policy.status_line(self._repository.check, status, commit, list(map(self.tools.hide, omitted)))
+        broken = self.environment.find_broken_edit()
         return line if broken is None else f"{line} {policy.describe_broken_file(broken[0])}"
 
     @property
     def _repository(self) -> GitRepository:
-        return self._environment.current.repository
+        return self.environment.current.repository
 
     @property
     def _state(self) -> Checkout:
-        return self._record.state
-
-
-def _hook_failure(action: str, output: str) -> AgentError:
-    return AgentError(f"a git hook refused the {action}: {output[-policy.MAX_ERROR_CHARACTERS :]}", code="hook_failed")
+        return self.record.state

@@ -8,7 +8,8 @@ import posixpath
 from oah.core.model.watches.review import MAX_RULES_CHARACTERS, RULES_FILE
 from oah.core.parsing.toml_file import decode_file
 from oah.errors import AgentError, InvalidRequest
-from oah.ports.repositories import Clone, Remote
+from oah.ports.clone import Clone
+from oah.ports.repositories import Remote
 from oah.services.repositories.attempt import AttemptTools, retry
 from oah.services.repositories.session_environment import SessionEnvironment
 
@@ -41,7 +42,7 @@ def list_changes_to_review(clone: Clone, remote: Remote, last_reviewed: str | No
     """
     with contextlib.suppress(AgentError):
         if last_reviewed is not None and remote.copy_commit(last_reviewed):
-            clone.mark_reviewed(last_reviewed)
+            clone.history.mark_reviewed(last_reviewed)
     with contextlib.suppress(AgentError):
-        return clone.list_changed(())
+        return clone.files.list_changed(())
     return []

@@ -12,7 +12,7 @@ from oah.core.model.changes.change import UNAPPROVED
 from oah.core.model.runs.run import Run
 from oah.core.policy.changes.scripts import Progress, ScriptPass, plan_attempt
 from oah.errors import AgentError
-from oah.ports.repositories import Clone
+from oah.ports.clone import Clone, NoteKind
 from oah.services.repositories.attempt import CheckoutRecord, digest_text
 
 _START_OVER = "close this repository with `oah change close --repo`, and start it again"
@@ -38,7 +38,7 @@ class ScriptPasses:
         elif plan == "rewind" and last is not None:
             self._write(replace(last, progress="running"))  # An interrupted rewind leaves half of the pass.
             try:
-                self._clone.rewind_script(last.ignored)
+                self._clone.history.rewind_script(last.ignored)
             except AgentError as error:
                 message = f"cannot undo the edits of run {last.run_id}: {error.message}"
                 raise AgentError(message, code=error.code, hint=_START_OVER) from error
@@ -49,7 +49,7 @@ class ScriptPasses:
 
     def forget(self) -> None:
         """Drop the record, so that the next pass builds on the current files."""
-        self._clone.write_script_note("")
+        self._clone.notes.write(NoteKind.SCRIPT, "")
 
     def require_whole(self) -> None:
         """Refuse to publish the files of a script that was cut short."""
@@ -60,7 +60,7 @@ class ScriptPasses:
     def begin(self, record: CheckoutRecord) -> None:
         """Remember the files that precede the script."""
         self.forget()  # The earlier note must never describe the new starting point.
-        ignored = self._clone.mark_script_start()
+        ignored = self._clone.history.mark_script_start()
         self._write(replace(self._describe(record), ignored=tuple(ignored)))
         if self._agent == "shell" and self._run.input.startswith("#!"):
             record.warn("the agent `shell` ignores the script's #! line; use --agent exec")
@@ -75,7 +75,7 @@ class ScriptPasses:
         return ScriptPass(run_id=self._run.id, script=script, published_commit=record.state.published_commit)
 
     def _read(self) -> ScriptPass | None:
-        if not (note := self._clone.read_script_note()):
+        if not (note := self._clone.notes.read(NoteKind.SCRIPT)):
             return None
         try:
             fields = json.loads(note)
@@ -86,4 +86,4 @@ class ScriptPasses:
             raise AgentError(message, code="repository_failed", hint=_START_OVER) from None
 
     def _write(self, script: ScriptPass) -> None:
-        self._clone.write_script_note(json.dumps(asdict(script)))
+        self._clone.notes.write(NoteKind.SCRIPT, json.dumps(asdict(script)))

@@ -21,13 +21,12 @@ The patch is cut only after its secrets are hidden, because half of a secret wou
 
 
 class SensitiveChanges:
-    """Inspects the pushes of one attempt. `proposed` has the sensitive files of the whole pull request.
+    """Inspects the pushes of one attempt.
 
     `agent_files` has the patterns of all profiles. `released` is the commit that a writer has told the run to push.
     """
 
     def __init__(self, agent_files: Sequence[str], *, needs_release: bool, released: str | None) -> None:
-        self.proposed: list[str] = []
         self._agent_files = agent_files
         self._needs_release = needs_release
         self._released = released
@@ -40,19 +39,22 @@ class SensitiveChanges:
         push: PreparedPush,
         record: CheckoutRecord,
         tools: AttemptTools,
-    ) -> None:
-        """Warn about the head's unpushed sensitive changes. Raises AgentError `publish_held` if they must wait."""
+    ) -> list[str]:
+        """Warn about the head's unpushed sensitive changes, and return those of the whole pull request.
+
+        Raises AgentError `publish_held` if they must wait.
+        """
         head = branches.head
         touched = push.list_touched()
         patterns = (*self._agent_files, *repository.sensitive_files)
-        self.proposed = policy.select_sensitive(touched.proposed, patterns)
+        proposed = policy.select_sensitive(touched.proposed, patterns)
         if head == branches.remote:
-            return
+            return proposed
         paths = policy.select_sensitive(touched.unpushed, patterns)
         if not policy.must_wait(head, paths, needs_release=self._needs_release, released=self._released):
             if paths:
                 record.warn(policy.WARNING + name_files(paths))
-            return
+            return proposed
         limit = policy.MAX_PATCH_CHARACTERS
         data, is_complete = push.format_patch(paths, limit + _MASK_MARGIN_BYTES)
         patch = reveal_controls(tools.hide(data.decode(errors="replace")))

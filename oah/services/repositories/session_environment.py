@@ -22,7 +22,8 @@ from oah.core.policy.repositories.repository_environment import (
 )
 from oah.core.specs.environment_file import parse_environment_file, read_file_text
 from oah.errors import AgentError, InvalidRequest
-from oah.ports.repositories import Clone, Remote, ServerBranch, SessionShell
+from oah.ports.clone import Clone
+from oah.ports.repositories import Remote, ServerBranch, SessionShell
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
 
 _OWN_GIT = '__oah_git=$(command -v git); git() { "$__oah_git" "$@"; }'
@@ -133,7 +134,7 @@ class SessionEnvironment:
     def find_broken_edit(self) -> tuple[str, str] | None:
         """Return the path and the mistake of a file that the session has changed, and that would stop all sessions."""
         for path in list_file_paths(self._definition):
-            if (content := self._clone.read_edit(path, limit=MAX_FILE_BYTES)) is not None:
+            if (content := self._clone.files.read_edit(path, limit=MAX_FILE_BYTES)) is not None:
                 try:
                     parse_environment_file(path, read_file_text(path, content))
                 except InvalidRequest as error:
@@ -191,7 +192,7 @@ class SessionEnvironment:
                 "call `exit` after setting its own EXIT trap, or empty $TMPDIR"
             )
         if passed:
-            self._clone.write_exports(json.dumps(self._record_exports(before, after) if before else {}))
+            self._clone.setup.write_exports(json.dumps(self._record_exports(before, after) if before else {}))
         return passed, output
 
     @property
@@ -235,7 +236,7 @@ class SessionEnvironment:
 
     def _read_exports(self) -> dict[str, str]:
         with contextlib.suppress(ValueError, AttributeError):  # The agent can write the note.
-            exports = json.loads(self._clone.read_exports())
+            exports = json.loads(self._clone.setup.read_exports())
             return {name: value for name, value in exports.items() if isinstance(value, str) and "\0" not in value}
         return {}
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 from oah.core.model.watches.watch import is_review
 from oah.core.policy.providers.proxy_routes import PROXY_URL_VARIABLE
-from oah.ports.repositories import Clone, Mirrors, Remote, SetupCache
+from oah.ports.clone import Clone
+from oah.ports.repositories import Mirrors, Remote, SetupCache
 from oah.ports.spare_directories import Claim
 from oah.services.repositories.attempt import retry
 from oah.services.repositories.workflow import RepositoryWorkflow
@@ -31,15 +32,17 @@ class FirstStart:
     tools: RepositoryTools
     spares: SpareKeeper | None
 
-    def run(self, timer: PhaseTimer) -> None:
+    def run(self, timer: PhaseTimer) -> str | None:
         """Create the clone, and then restore or run its setup. Raises AgentError, LeaseError or StepFailed.
+
+        Returns the failure of a setup that the agent may repair.
 
         A spare directory holds the result of an earlier setup. The session gets it only once the git server has
         accepted the session's credential. None of the repository's commands runs while the spare is claimed, because
         the files that were not taken are removed only when the claim ends.
         """
         workflow, tools = self.workflow, self.tools
-        is_vacant = self.clone.is_vacant()  # Only a clone without other files can use a spare, or be shared.
+        is_vacant = self.clone.setup.is_vacant()  # Only a clone without other files can use a spare, or be shared.
         shares = is_vacant and tools.control.store.retention.shares_bases()
         with ExitStack() as checkout_step:
             step = checkout_step.enter_context(tools.step("checkout", tools.repository.url))
@@ -52,7 +55,7 @@ class FirstStart:
                     claim.move_index(Path(tools.files.home.cwd))
                 if shares:
                     checkout_ns = tools.files.share_checkout(tools.repository.url, self.remote.compare_commits)
-                    self.clone.finish_sharing(checkout_ns)
+                    self.clone.setup.finish_sharing(checkout_ns)
                 workflow.read_environment()
                 self.project.copy_repositories()
                 workflow.brief_agent()
@@ -69,7 +72,9 @@ class FirstStart:
                     claim.record(checkout.seed_use, entry, is_restored=is_restored)
         if cache and not entry and is_review(tools.control.assignment.started.run):
             workflow.commands.fill_cache_from_base(cache)
-        workflow.set_up(cache, lost_directories=False)
+        failure = workflow.try_setup(cache, force=False)
+        workflow.record_start()
+        return failure
 
     def _claim(self, *, is_vacant: bool, shares: bool) -> AbstractContextManager[Claim | None]:
         if self.spares is None:
@@ -86,7 +91,7 @@ class FirstStart:
             tools.access.session,
             tools.files.home,
             self.workflow.repository,
-            self.clone,
+            self.clone.setup,
             tools,
             hosts=None if networks is None else networks.setup_hosts,
             proxy_url=tools.access.env.get(PROXY_URL_VARIABLE) if networks is None else networks.setup.proxy.url,

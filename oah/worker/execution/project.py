@@ -76,7 +76,7 @@ class AttemptProject:
                 update = partial(self._mirrors.update_team, each, partial(tools.credential_of, each))
                 self._team_instructions.append(self._try(update))
 
-    def plan_launch(self, workflow: RepositoryWorkflow) -> ProjectLaunch:
+    def plan_launch(self, workflow: RepositoryWorkflow, *, has_failed_setup: bool) -> ProjectLaunch:
         """Write the files that the agent's next start needs, and return the project's instructions and variables.
 
         Raises AgentError.
@@ -93,7 +93,7 @@ class AttemptProject:
             repository = replace(repository, check=None)
         situation = describe_situation(
             repository,
-            has_failed_setup=workflow.setup_failure is not None,
+            has_failed_setup=has_failed_setup,
             base_branch=workflow.find_base_branch(),
             hosts=None if networks is None else networks.agent_hosts,
             other_repositories=self._readable,

@@ -11,7 +11,8 @@ from functools import cached_property, partial
 
 from oah.core.model.changes.change import identify_member, read_mark
 from oah.core.model.ids import SessionId
-from oah.core.model.repositories.repository import FinishedTurn, GitRepository
+from oah.core.model.repositories.outgoing import Work
+from oah.core.model.repositories.repository import FinishedTurn, GitRepository, Publication
 from oah.core.model.runs.result_source import ResultSource
 from oah.core.model.runs.turn import Continue, Describe, Prompt
 from oah.core.model.sessions.session import Session
@@ -31,8 +32,9 @@ from oah.core.policy.runs.sleep import find_answer
 from oah.core.policy.watches.review_rules import describe_changed_files, describe_review_rules
 from oah.errors import AgentError, LeaseError, OahError
 from oah.ports.agent import TurnResult, TurnStatus
+from oah.ports.clone import Clone
 from oah.ports.homes import CheckoutSource
-from oah.ports.repositories import Clone, Remote
+from oah.ports.repositories import Remote
 from oah.ports.telemetry import Telemetry
 from oah.services.repositories.change_guard import ChangeGuard, continue_checkout
 from oah.services.repositories.continuation import resolve_pull_request
@@ -50,7 +52,7 @@ from oah.worker.execution.endings import StepFailed, describe_error
 from oah.worker.execution.first_start import FirstStart
 from oah.worker.execution.phase_timer import PhaseTimer
 from oah.worker.execution.project import MIRROR_FAILURES, AttemptProject
-from oah.worker.execution.reporter import AttemptReport
+from oah.worker.execution.reporter import AttemptReport, RepositoryResults
 from oah.worker.execution.repository_tools import RepositoryTools
 from oah.worker.execution.session_files import AttemptFiles
 from oah.worker.execution.turn_control import AttemptControl
@@ -157,13 +159,13 @@ class Repositories:
             ),
             change=_guard_change(session, repository, clone, remote, tools),
         )
-        if (files.home.restored or files.home.cwd_is_older) and clone.exists():
-            clone.refresh_index()
+        if (files.home.restored or files.home.cwd_is_older) and clone.files.exists():
+            clone.setup.refresh_index()
         project = AttemptProject(
             definitions, mirrors=mirrors, shell=shell, tools=tools, profile=profile, telemetry=self.telemetry
         )
         start = None
-        if is_new and not clone.exists():
+        if is_new and not clone.files.exists():
             start = FirstStart(
                 workflow=workflow,
                 clone=clone,
@@ -230,6 +232,9 @@ class AttemptRepository:
         self._run = self._started.run
         self._session = self._started.session
         self._is_child = DELEGATED in self._session.options
+        self._setup_failure: str | None = None
+        self._work: Work | None = None
+        self._publication: Publication | None = None
         self._requeues = int((self._run.recovery or {}).get("manual_requeue_count", 0))
 
     @property
@@ -248,6 +253,17 @@ class AttemptRepository:
         return self.workflow.change is not None and self.workflow.change.mark.is_script
 
     @property
+    def needs_quiet_files(self) -> bool:
+        """Whether a check or a publication follows the turn."""
+        return not self._is_child and (self.publishes or self.workflow.checks.report is not None)
+
+    @property
+    def results(self) -> RepositoryResults:
+        """The results of the phases so far."""
+        tree = self._clone.files.inspected_tree() if self._publication is None else None
+        return RepositoryResults(check=self.workflow.checks.report, publication=self._publication, inspected_tree=tree)
+
+    @property
     def _is_retry(self) -> bool:
         """Whether a writer on the forge has asked to finish and publish the work of earlier runs."""
         request = self._run.metadata.get(WATCH_METADATA_KEY)
@@ -260,10 +276,10 @@ class AttemptRepository:
         if self.workflow.change is not None:
             self.workflow.change.admit(self._clone, self.workflow.record)
         if self._start is not None:
-            self._start.run(timer)
+            self._setup_failure = self._start.run(timer)
             return None
         if is_review(self._run):
-            self._clone.end_visit()
+            self._clone.history.end_visit()
         finished = self.workflow.check_out(
             omitted=self._files.home.omitted,
             requeues=self._requeues,
@@ -293,7 +309,8 @@ class AttemptRepository:
         received its lead's files since then.
         """
         if self._start is None or self._is_child:
-            self.workflow.set_up(None, lost_directories=self._lacks_directories)
+            self._setup_failure = self._setup_failure or self.workflow.try_setup(None, force=self._lacks_directories)
+            self.workflow.record_start()
 
     def begin_turn(self) -> None:
         """Let a change record the files that precede the turn, which include the run's uploads."""
@@ -302,7 +319,7 @@ class AttemptRepository:
 
     def plan_launch(self) -> ProjectLaunch:
         """Return the instructions and variables for the agent's next start."""
-        return self._project.plan_launch(self.workflow)
+        return self._project.plan_launch(self.workflow, has_failed_setup=self._setup_failure is not None)
 
     def _complete_files(self) -> None:
         """Copy the other repositories that the session may read, and finish an incomplete restore.
@@ -314,12 +331,12 @@ class AttemptRepository:
         if not files.home.awaits_setup:
             return
         try:
-            self.workflow.try_setup(None, force=True)
+            self._setup_failure = self.workflow.try_setup(None, force=True)
         except AgentError as error:
             if error.code == "setup_failed":
                 files.finish_setup(error.message, self._store.conversations)
             raise
-        files.finish_setup(self.workflow.setup_failure, self._store.conversations)
+        files.finish_setup(self._setup_failure, self._store.conversations)
         self._lacks_directories = False
 
     def extend_input(self, turn: Prompt | Continue) -> Prompt | Continue:
@@ -332,7 +349,7 @@ class AttemptRepository:
             text = "\n\n".join(filter(None, (text, describe_changed_files(paths))))
         if reads_review_rules(self._run):
             text += f"\n\n{describe_review_rules(read_review_rules(self.workflow.environment, self._tools))}"
-        failure = self.workflow.setup_failure
+        failure = self._setup_failure
         return Prompt(add_setup_failure(text, failure) if failure else text)
 
     def _lacks_uploads(self) -> bool:
@@ -357,7 +374,7 @@ class AttemptRepository:
     def check(self, work: TurnResult) -> Done | Refused:
         """Record the finished turn and run the check. An answer to a forge's question needs neither."""
         workflow = self.workflow
-        self._clone.end_turn()
+        self._clone.files.end_turn()
         if self._is_child:  # Its work may be only a part of the change, so only its lead's check decides.
             return Done.CHECK
         with self._keeping_reply():
@@ -367,32 +384,43 @@ class AttemptRepository:
                 return Done.ANSWER
             if self.publishes or workflow.checks.report is not None:
                 workflow.finish_turn(self._summarize_turn(work), work.output)
-            was_fixed = workflow.checks.report is not None and workflow.checks.report.fix_turns > 0
-            must_pass = self.publishes or was_fixed or self._run.attempt > 1
+            if self.publishes and (fixed := workflow.committer.find_fixed_work()) is not None:
+                self._work = fixed
+                return Done.CHECK
             try:
-                passed = workflow.checks.run(repeat_failure=must_pass)
+                return self._run_check()
             except AgentError as error:
                 return self._ask_to_fix(error)
-            if passed and workflow.change is not None:
-                workflow.change.pass_check()
-            if passed or self.only_publishes:
-                prompt = workflow.checks.ask_to_repair_file(agent_can_fix=self._can_fix)
-                return Done.CHECK if prompt is None else Refused(prompt)
-            return Refused(workflow.checks.next_fix_prompt(agent_can_fix=self._can_fix))
+
+    def _run_check(self) -> Done | Refused:
+        """Run the check. If a publication follows, fix the files that it covers."""
+        workflow, checks = self.workflow, self.workflow.checks
+        checked = checks.run(repeat_failure=self.publishes or checks.fix_turns > 0 or self._run.attempt > 1)
+        if checked.has_just_failed and not self.only_publishes:
+            return Refused(checks.next_fix_prompt(agent_can_fix=self._can_fix))
+        if not checked.has_just_failed and workflow.change is not None:
+            workflow.change.pass_check()
+        if (prompt := checks.ask_to_repair_file(agent_can_fix=self._can_fix)) is not None:
+            return Refused(prompt)
+        if self.publishes:
+            self._work = workflow.committer.fix_work(checked)
+        return Done.CHECK
 
     def ask_for_texts(self, work: TurnResult) -> Describe | None:
         """Return the turn that describes the change, if one is needed. It leaves half the run's time for the push."""
-        if not (self._profile.takes_messages and self._profile.has_model):
+        if not (self._profile.takes_messages and self._profile.has_model) or self._work is None:
             return None
         if self._find_time_to_describe() < _MIN_TIME_TO_DESCRIBE:
             return None
         with self._keeping_reply():
-            prompt = self.workflow.descriptions.next_prompt(self._build_request(work), self.workflow.repository.check)
+            prompt = self.workflow.descriptions.next_prompt(
+                self._build_request(work), self._work, self.workflow.repository.check
+            )
         return None if prompt is None else Describe(prompt, self._find_time_to_describe())
 
     def accept_texts(self, described: TurnResult) -> None:
-        """Take the commit and pull request texts from the describing turn's reply, and undo that turn's edits."""
-        self._clone.end_turn()
+        """Take the commit and pull request texts from the describing turn's reply."""
+        self._clone.files.end_turn()
         with self._keeping_reply():
             self.workflow.descriptions.accept(described.output if described.status is TurnStatus.COMPLETED else None)
 
@@ -400,10 +428,18 @@ class AttemptRepository:
         """Commit, push, and open or update the pull request."""
         with self._keeping_reply():
             try:
-                self.workflow.publisher.publish(self._build_request(work))
+                self._publish(self._build_request(work))
             except AgentError as error:
                 return self._ask_to_fix(error)
         return Done.PUBLICATION
+
+    def _publish(self, request: PublishRequest) -> None:
+        publisher = self.workflow.publisher
+        with self._tools.step("publish", publisher.branch) as data, publisher.recording_unpublished(self._work):
+            pushed = publisher.push(request, self._work)
+            self._publication = pushed.publication  # The run reports the push even if the pull request fails.
+            self._publication = result = publisher.propose(request, pushed)
+            data["output"] = result.pull_request_url or result.commit or "there is no change to publish"
 
     @property
     def _can_fix(self) -> bool:

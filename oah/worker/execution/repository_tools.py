@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
@@ -164,6 +164,10 @@ class RepositoryTools:
 
     def save_files(self) -> None:
         self.control.outlast_outage(lambda: self.files.save_between_steps(self.agent.session_ref))
+
+    def list_uploads(self) -> Collection[str]:
+        fence = self.access.fence
+        return self.control.store.uploads.list_since(fence.session_id, fence.run_id).keys()
 
     def credential(self) -> str | None:
         return self.credential_of(self.repository)

@@ -16,12 +16,12 @@ BUDGETS = {
     None: {
         "unchanged": {"subprocesses": 8, "sandboxes": 3, "contacts": 1, "stagings": 2, "saves": 1},
         "edited": {"subprocesses": 9, "sandboxes": 3, "contacts": 1, "stagings": 2, "saves": 1},
-        "pushed": {"subprocesses": 38, "sandboxes": 12, "contacts": 3, "stagings": 4, "saves": 3},
+        "pushed": {"subprocesses": 37, "sandboxes": 11, "contacts": 3, "stagings": 3, "saves": 3},
     },
     "true": {
         "unchanged": {"subprocesses": 9, "sandboxes": 4, "contacts": 1, "stagings": 2, "saves": 1},
         "edited": {"subprocesses": 14, "sandboxes": 7, "contacts": 1, "stagings": 3, "saves": 2},
-        "pushed": {"subprocesses": 42, "sandboxes": 15, "contacts": 3, "stagings": 5, "saves": 3},
+        "pushed": {"subprocesses": 41, "sandboxes": 14, "contacts": 3, "stagings": 4, "saves": 3},
     },
 }
 """By the repository's check. The sandboxes are those of OAH's own git commands, and contacts go to the git server."""

@@ -37,7 +37,7 @@ def test_texts_follow_the_change_until_a_person_edits_them(published):
 
 
 @pytest.mark.journey
-def test_describing_changes_no_files_and_is_not_repeated_after_a_kill(published):
+def test_describing_turns_edits_are_not_published_and_it_is_not_repeated_after_a_kill(published):
     session = published(setup="echo local > app")
 
     def meddle():
@@ -46,9 +46,9 @@ def test_describing_changes_no_files_and_is_not_repeated_after_a_kill(published)
 
     session.describe = meddle
     result = session.run("echo a > a", kill_at=session.server.head, move=True)
-    assert (result.attempts, len(session.prompts), result.warned("only in commit")) == (2, 1, True)
+    assert (result.attempts, len(session.prompts), result.warned("not published: `a`", "`notes`")) == (2, 1, True)
     assert (session.server.changes(), session.server.subjects()) == ({"a"}, ["Add a"])
-    assert session.shell("ls; cat app").stdout.split() == ["a", "app", "local"]
+    assert session.shell("ls; cat app").stdout.split() == ["app", "notes", "local"]
 
 
 @pytest.mark.parametrize(("move", "check"), [(False, None), (True, None), (True, "echo formatted > a")])
@@ -62,7 +62,7 @@ def test_kill_while_describing_repeats_only_that_turn_and_publishes_none_of_its_
 
     session.describe = meddle
     result = session.run("echo a > a", move=move)
-    assert (result.attempts, result.turns, result.warned("only in commit")) == (2, 1, not move)
+    assert (result.attempts, result.turns, result.warned("not published: `notes`")) == (2, 1, not move)
     assert git(session.server.path, "show", f"{BRANCH}:a").strip() == ("formatted" if check else "a")
     assert (session.server.changes(), session.server.subjects()) == ({"a"}, ["Add a"])
 

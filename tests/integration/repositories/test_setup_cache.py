@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.adapters.git.clone import GitClone
+from oah.adapters.git.clone.setup import GitSetup
 from oah.core.policy.storage.shared_bases import SETUP_SUBJECT, name_subject
 from tests.support.harnesses.published_session import PublishedSession
 from tests.support.mocks.git_server import BRANCH
@@ -169,7 +169,7 @@ def test_entry_that_cannot_be_used_changes_nothing_and_is_replaced(open_site, tm
     assert not workspace.start()[1]
 
 
-@pytest.mark.parametrize(("owner", "method", "last"), [(Path, "rename", "tool"), (GitClone, "configure", "a.b")])
+@pytest.mark.parametrize(("owner", "method", "last"), [(Path, "rename", "tool"), (GitSetup, "configure", "a.b")])
 def test_restore_that_fails_halfway_is_undone_before_the_setup(open_site, monkeypatch, owner, method, last):
     setup = 'mkdir modules ~/tool; test "$(cat lock)$(git config a.b)" = 1; echo 2 >> lock; git config a.b c'
     workspace, real, failed = Workspace(open_site, setup), getattr(owner, method), []

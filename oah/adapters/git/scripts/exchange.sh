@@ -217,13 +217,15 @@ describe_lead_files() {
 replay_change() (
   if [ "$1" = "$2" ]; then echo "$3"; exit; fi
   if [ "$1" = "$3" ]; then echo "$2"; exit; fi
-  enter_scratch '-text !eol !merge' && g_whole read-tree "$3" || exit
-  g_whole -c merge.directoryRenames=false merge-recursive --theirs "$1" -- "$3" "$2" >/dev/null
-  [ $? -le 1 ] || exit 128
-  g_whole ls-files -uz | cut -zf2- | uniq -z > ../conflicts
-  [ ! -s ../conflicts ] ||
-    g_whole --literal-pathspecs reset -q "$2" --pathspec-from-file=../conflicts --pathspec-file-nul || exit
-  g_whole write-tree --missing-ok
+  merged=$GIT_INDEX_FILE.replayed
+  merge_trees "$3" "$2" oah-side oah-side 'plain theirs' "$1" > "$merged" 2>/dev/null || exit
+  result=$(head -n 1 "$merged")
+  tail -n +2 "$merged" | cut -zf2- | uniq -z > "$merged.conflicts"
+  [ -s "$merged.conflicts" ] || { echo "$result"; exit; }
+  # Where a file meets a directory, git has stored the file under a name with its side's label.
+  load_tree "$result" && { g_whole ls-files -z | grep -z '~oah-side\(_[0-9]*\)\?$' >> "$merged.conflicts" || :; } &&
+    g_whole --literal-pathspecs reset -q "$2" --pathspec-from-file="$merged.conflicts" --pathspec-file-nul &&
+    g_whole write-tree --missing-ok
 )
 
 # Print the child's own tree for the staged files. Each further line names a file with an edit that this tree cannot

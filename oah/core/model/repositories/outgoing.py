@@ -5,6 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 
+@dataclass(frozen=True, slots=True)
+class Work:
+    """A session's files at one time, as a git tree, and the commit that was checked out."""
+
+    tree: str
+    head: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FilteredBlob:
     """A version of a file that the server lacks, and for whose path `.gitattributes` names a filter.

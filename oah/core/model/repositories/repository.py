@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
 
+from oah.core.model.repositories.outgoing import Work
 from oah.core.parsing.git_url import GitUrl, parse_git_url
 
 CheckStatus = Literal["passed", "failed", "not_run"]
@@ -158,6 +159,24 @@ class Approval:
     scope: Literal["all", "schedule", "none"] = "none"
 
 
+@dataclass(frozen=True, slots=True)
+class RunStart:
+    """The files with which the latest run from a forge began. `work` is None if it repeats a failed publication."""
+
+    run_id: str
+    work: Work | None
+
+    def encode(self) -> str:
+        """Return the stored form."""
+        return f"{self.run_id} {self.work.tree} {self.work.head}" if self.work else f"{self.run_id} unpublished"
+
+    @classmethod
+    def decode(cls, text: str) -> RunStart:
+        """Read the stored form."""
+        run_id, *fields = text.split(" ")
+        return cls(run_id, Work(*fields) if len(fields) == len(Work.__slots__) else None)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Checkout:
     """The facts about a session's checkout that must survive the loss of its files, out of the agent's reach.
@@ -172,8 +191,7 @@ class Checkout:
         branch: The branch of the pull request that the session continues.
         base_branch: That pull request's target, or the one to which a person has changed the session's own.
         draft: Whether a caller has asked for the current pull request to be a draft.
-        run_start: The files with which the latest run from a forge began, as `RUN TREE HEAD`. It is
-            `RUN unpublished` if that run repeats a failed publication.
+        run_start: An encoded `RunStart`.
         unpublished_tree: The files of the latest publication, if it failed through no fault of theirs.
         environment: The environment file that a run has read last.
         hold: The work that the latest publication has held back.

@@ -76,6 +76,17 @@ def was_pushed_by(checkout: Checkout, commit: str, run_id: str) -> bool:
     return f"{commit} {run_id}" in checkout.pushes
 
 
+def keeps_own_commit(error_code: str, checkout: Checkout, run_id: str) -> bool:
+    """Return whether OAH's commit outlasts a failed publication.
+
+    The agent needs it to resolve a conflict, and a writer releases a held commit by its ID. A push that has broken off
+    may have reached the server.
+    """
+    has_begun_push = any(was_pushed_by(checkout, each, run_id) for each in pushed_commits(checkout))
+    is_in_doubt = has_begun_push and error_code in ("repository_unreachable", "repository_failed")
+    return is_in_doubt or error_code in ("publish_conflict", "publish_held")
+
+
 def pushed_commits(checkout: Checkout) -> list[str]:
     """Return the commits that any run recently began to push."""
     return [each.split()[0] for each in checkout.pushes]

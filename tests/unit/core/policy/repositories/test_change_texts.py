@@ -5,7 +5,7 @@ import re
 import pytest
 from markdown_it import MarkdownIt
 
-from oah.adapters.git.summary import parse_summary
+from oah.adapters.git.clone.summary import parse_summary
 from oah.core.model.repositories.repository import ChangeTexts
 from oah.core.policy.repositories.change_texts import ChangeSummary, Text, ask_for_texts, enclose, read_texts, revise
 from oah.core.policy.repositories.publishing import add_trailer, reports_failure

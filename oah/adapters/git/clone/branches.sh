@@ -1,4 +1,4 @@
-# Shell functions that read a clone's history. `shell_prelude` defines `g` and the refs.
+# Shell functions that compare a session's branch with the server's branches.
 
 # `includes A B` succeeds if merging B into A would change no file. Before git 2.38, B's files must be identical in A.
 includes() {
@@ -35,19 +35,10 @@ read_branches_if_current() {
   [ "$(printf %s "$refs" | tr -d '\n')" != "$(cat)" ] || read_branches "$@"
 }
 
-# Print the parts of a `ChangeSummary` for tree $1. The template comes from the base branch, as on a forge.
-summarize() {
-  upstream=$(g rev-parse -q --verify "$UPSTREAM_REF" || g rev-parse --verify "$BASE_REF") &&
-    base=$(g merge-base HEAD "$upstream" "$BASE_REF") || exit
-  part() { limit=$1; shift; g "$@" | head -c "$limit" | tr -d '\0'; printf '\0'; }
-  part 3000 diff-tree -r -M --stat=120 --stat-count=40 "$base" "$1"
-  part 8000 diff-tree -r -M -p --no-ext-diff --no-textconv "$base" "$1"
-  part 3000 diff-tree -r -M --stat=120 --stat-count=40 HEAD "$1"
-  part 2000 log --no-show-signature --no-merges --reverse -30 --format=%s HEAD "^$upstream" "^$BASE_REF" --
-  part 1000 log --no-show-signature --no-merges -8 --format=%s "$upstream" --
-  templates='((\.github|\.gitea|\.forgejo|docs)/)?pull_request_template(\.md|\.txt)?'
-  gitlab='\.gitlab/merge_request_templates/default\.md'
-  template=$(g ls-tree --name-only "$upstream" . .github/ .gitea/ .forgejo/ docs/ .gitlab/merge_request_templates/ |
-    grep -iExm1 "$templates|$gitlab")
-  [ -z "$template" ] || part 6000 cat-file blob "$upstream:$template"
+# Print the first of the other arguments that has all changes of commit $1.
+find_landing() {
+  commit=$1; shift
+  for each; do
+    if includes "$each" "$commit"; then echo "$each"; break; fi
+  done
 }

@@ -12,7 +12,7 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from oah.adapters.git.clone import GitClone
+from oah.adapters.git.clone.shell import CloneShell
 from oah.adapters.git.command import BASE_REF, OBJECT_ID, SYNCED_REF
 from oah.adapters.git.transport import GitTransport
 from oah.errors import AgentError
@@ -25,23 +25,23 @@ g rev-list --reverse --topo-order --ignore-missing "$1" --not --remotes=origin {
 """
 
 
-def sign_unpushed(clone: GitClone, git: GitTransport, key: str, tip: str) -> str:
+def sign_unpushed(shell: CloneShell, git: GitTransport, key: str, tip: str) -> str:
     """Sign the commits up to `tip` that the server has never had, and return the new tip. No branch is moved."""
     copies: dict[str, str] = {}
     with tempfile.TemporaryDirectory(dir=git.private, prefix="tmp-") as name:
         directory = Path(name)
         (directory / "key").touch(mode=0o600)
         (directory / "key").write_text(key.strip().replace("\r\n", "\n") + "\n")
-        for commit in OBJECT_ID.findall(clone.shell(_LIST_UNPUSHED, tip)):
+        for commit in OBJECT_ID.findall(shell.run(_LIST_UNPUSHED, tip)):
             git.progress.raise_if_stopped()
             with tempfile.TemporaryFile(dir=directory) as content:
-                clone.shell('g cat-file commit "$1"', commit, into=content)
+                shell.run('g cat-file commit "$1"', commit, into=content)
                 content.seek(0)
                 headers, message = _split(content.read(), copies)
-            signature = _sign(directory, headers + message, clone.search_path).strip().replace(b"\n", b"\n ")
+            signature = _sign(directory, headers + message, shell.search_path).strip().replace(b"\n", b"\n ")
             field = b"gpgsig" if len(commit) == _SHA1_LENGTH else b"gpgsig-sha256"
             signed = b"%b%b %b\n%b" % (headers, field, signature, message)
-            copies[commit] = clone.shell("g hash-object -t commit -w --stdin", stdin=signed)
+            copies[commit] = shell.run("g hash-object -t commit -w --stdin", stdin=signed)
             if not OBJECT_ID.fullmatch(copies[commit]):
                 raise AgentError("git returned an invalid object ID", code="repository_failed")
     return copies.get(tip, tip)

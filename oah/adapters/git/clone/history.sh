@@ -1,4 +1,11 @@
-# Shell functions that move a session's branch to the server's commits. `shell_prelude` defines `g` and the refs.
+# Shell functions that move a session's branch, and return its files to earlier states.
+
+# Name the session's branch $1.
+# A fork's clone is on its source's branch.
+adopt() {
+  case $(g branch --show-current) in oah/* | "$(g config --local oah.branch || echo :)") g branch -M "$1" || exit;; esac
+  g config oah.branch "$1"
+}
 
 # Runs before the branch moves to commit $1. A setup's or check's file gives way to that commit's version, and the setup
 # is then due again. Conversions are turned off for files that they alone make different, which git would not move.
@@ -6,6 +13,7 @@ prepare_move() {
   if [ -n "$(g ls-files -u)" ] || [ -e .git/MERGE_HEAD ] || [ -d .git/rebase-merge ] || [ -d .git/rebase-apply ]; then
     echo 'a merge or rebase is unfinished' >&2; exit 1
   fi
+  unlock_index
   before=$(g rev-parse HEAD)
   if [ -s .git/oah-generated ]; then
     cut -f2- .git/oah-generated > .git/oah-paths
@@ -27,7 +35,7 @@ prepare_move() {
 }
 
 merge_commit() {
-  g merge -q --no-edit --no-gpg-sign --ff -m "Merge the server's changes" "$1" >&2 ||
+  g merge -q --no-edit --no-gpg-sign --ff -m "$SERVER_MERGE" "$1" >&2 ||
     { g merge --abort 2>/dev/null; exit 1; }
 }
 
@@ -70,32 +78,50 @@ update_submodules() {
     done
 }
 
-# `git merge-tree --write-tree` needs git 2.38. This merge uses a private index and an empty working tree instead, into
-# which git writes only the files that it changes. Conflicts stay in the result, so a resolution counts as a change.
-merge_automatically() (
-  export GIT_DIR="$PWD/.git" GIT_WORK_TREE="$PWD/.git/oah-merge/files" GIT_INDEX_FILE="$PWD/.git/oah-merge/index"
-  export GIT_LFS_SKIP_SMUDGE=1
-  trap 'rm -rf "$GIT_DIR/oah-merge"' EXIT
-  rm -rf .git/oah-merge && mkdir -p "$GIT_WORK_TREE" && cd "$GIT_WORK_TREE" && g read-tree "$1" || exit
-  # shellcheck disable=SC2046 # Each merge base is an argument.
-  g -c core.sparseCheckout=false merge-recursive $(g merge-base --all "$1" "$2") -- "$1" "$2" >/dev/null
-  [ $? -le 1 ] || exit 1
-  g ls-files -uz | cut -zf2- | uniq -z > ../conflicts
-  g update-index --add --remove --replace -z --stdin < ../conflicts && tree=$(g write-tree) &&
-    g commit-tree --no-gpg-sign -m merge -p "$1" -p "$2" "$tree"
-)
+# Print the submodules that commit $1 lacks and that are not checked out, unless the repository asks for that.
+list_new_submodules() {
+  g -c core.quotePath=false diff-tree -r --ignore-submodules=none "$1" HEAD | sed -n 's/^:000000 160000 [^\t]*\t//p' |
+    while IFS= read -r path; do
+      name=$(g config -f .gitmodules --name-only --fixed-value --get-regexp '\.path$' "$path")
+      [ -e "$path/.git" ] || [ "$(g config -f .gitmodules "${name%.path}.update" 2>/dev/null)" = none ] || printf '%s\n' "$path"
+    done
+}
+
+# Print a commit with git's automatic merge of two commits. Conflicts stay in it, so a resolution counts as a change.
+commit_automatic_merge() {
+  automatic=$(merge_automatically "$1" "$2")
+  [ $? -le 1 ] && g commit-tree --no-gpg-sign -m merge -p "$1" -p "$2" "$automatic"
+}
 
 # Print an ordinary commit with the author, message and own changes of merge $1, or nothing if it has no own changes.
 # These are its differences from the merge that git would have made automatically.
 extract_own_changes() (
   merged=$(g rev-parse "$1^1") && tree=$(g rev-parse "$1^{tree}") || exit
   for parent in $(g rev-parse "$1^@" | tail -n +2); do
-    merged=$(merge_automatically "$merged" "$parent") || exit
+    merged=$(commit_automatic_merge "$merged" "$parent") || exit
   done
   [ "$(g rev-parse "$merged^{tree}")" = "$tree" ] ||
     { printf 'tree %s\nparent %s\n' "$tree" "$merged"; g cat-file commit "$1" | sed -n '/^author /,$p'; } |
     g hash-object -t commit -w --stdin
 )
+
+# Point ref $1 at commit $2, merged with the base commits that the head has. The head then differs only by its own changes.
+mark_reviewed() {
+  base=$(g merge-base HEAD "$UPSTREAM_REF") && merged=$(commit_automatic_merge "$2" "$base") && g update-ref "$1" "$merged"
+}
+
+# Check out commit $1 for a while. The note comes first, so that a later attempt also ends the visit.
+begin_visit() {
+  g symbolic-ref --short HEAD > .git/oah-visit.new && mv .git/oah-visit.new .git/oah-visit && g checkout -q --detach "$1"
+}
+
+# Return to the branch. If files of the visit are in the way, they are overwritten, and the setup is due again.
+end_visit() {
+  branch=$(cat .git/oah-visit) || exit
+  g checkout -q --no-overwrite-ignore "$branch" -- 2>/dev/null ||
+    { rm -f .git/oah-setup-done .git/index.lock; g checkout -qf "$branch" --; } || exit
+  rm -f .git/oah-visit
+}
 
 # Copy the refs that say which of the server's commits the branch has taken in, from suffix $1 to suffix $2.
 copy_sync_refs() {
@@ -130,20 +156,8 @@ rewind_script() {
   g ls-files -oiz --exclude-standard --directory
 }
 
-# Point ref $1 at commit $2, merged with the base commits that the head has. The head then differs only by its own changes.
-mark_reviewed() {
-  base=$(g merge-base HEAD "$UPSTREAM_REF") && merged=$(merge_automatically "$2" "$base") && g update-ref "$1" "$merged"
-}
-
-# Check out commit $1 for a while. The note comes first, so that a later attempt also ends the visit.
-begin_visit() {
-  g symbolic-ref --short HEAD > .git/oah-visit.new && mv .git/oah-visit.new .git/oah-visit && g checkout -q --detach "$1"
-}
-
-# Return to the branch. If files of the visit are in the way, they are overwritten, and the setup is due again.
-end_visit() {
-  branch=$(cat .git/oah-visit) || exit
-  g checkout -q --no-overwrite-ignore "$branch" -- 2>/dev/null ||
-    { rm -f .git/oah-setup-done .git/index.lock; g checkout -qf "$branch" --; } || exit
-  rm -f .git/oah-visit
+# List the files of tree $1 that the directory lacks.
+list_missing() {
+  use_private_index
+  g read-tree "$1" && g ls-files -dz
 }

@@ -20,7 +20,7 @@ class Inspection:
         added: The files that the head lacks, each with its line in `git ls-files --stage`.
         modified: The files that differ from the head's, in the same form.
         base_tree: The tree of the clone's base commit, if that is known.
-        is_committed: Whether OAH has made `head` a commit of `tree`, so that another commit would change nothing.
+        is_committed: Whether OAH has made `head` a commit of `tree`, which lacks any file that was written later.
     """
 
     tree: str
@@ -83,6 +83,7 @@ class InspectionCache:
         before = self.current
         self.clear()
         head = create()
-        if before is not None and before.is_complete and before.tree == tree:
-            self.current = Inspection(tree=tree, head=head, base_tree=before.base_tree, is_committed=True)
+        self.current = Inspection(
+            tree=tree, head=head, base_tree=before.base_tree if before else None, is_committed=True
+        )
         return head

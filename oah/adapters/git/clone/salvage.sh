@@ -50,3 +50,18 @@ forget_broken_history() {
   g prune 2>/dev/null
   refresh_index
 }
+
+# Fail if an object of the session's history is missing.
+verify_history() {
+  export GIT_CONFIG_GLOBAL=/dev/null XDG_CONFIG_HOME=/nonexistent
+  if ! is_complete --all; then
+    GIT_REF_PARANOIA=1 g for-each-ref --format='%(refname)' refs/remotes "$UPSTREAM_REF" | while read -r ref; do
+      is_complete "$ref" || g update-ref --no-deref -d "$ref"
+    done
+  fi
+  g rev-list --objects --quiet --all --indexed-objects $(g stash list --format=%H) || exit
+  [ ! -d .git/modules ] || find .git/modules -type d -name objects -prune | while read -r objects; do
+    [ ! -e "${objects%objects}HEAD" ] ||
+      g --git-dir="${objects%objects}" --work-tree=. rev-list --objects --quiet --branches HEAD -- || exit
+  done
+}

@@ -7,18 +7,18 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 
-from oah.adapters.git.clone import GitClone
+from oah.adapters.git.clone.history import GitHistory
+from oah.adapters.git.clone.shell import CloneShell
 from oah.adapters.git.command import OBJECT_ID
 from oah.core.model.repositories.branches import PLACEHOLDER_COMMIT, Branches, Commit, Position
 from oah.errors import AgentError
 
 _MAX_LANDING_CANDIDATES = 50
-_LOG_OWN_CHANGES = 'own=$(extract_own_changes "$1") || exit; [ -z "$own" ] || log -1 "$own"'
-_FIND_LANDING = 'commit=$1; shift; for each; do if includes "$each" "$commit"; then echo "$each"; break; fi; done'
 
 
 def read_branches(
-    clone: GitClone,
+    shell: CloneShell,
+    history: GitHistory,
     *,
     base: str,
     remote: str | None,
@@ -33,17 +33,18 @@ def read_branches(
     `refs` has the commit that each remote-tracking ref must have. If the clone's differ, `update_refs` first gets
     those. Usually they do not, and one sandbox is enough.
     """
-    arguments = (clone.branch, base, *filter(None, (remote, closed, protected)))
+    shell = shell.including("branches.sh")
+    arguments = (shell.branch, base, *filter(None, (remote, closed, protected)))
     expected = os.fsencode("".join(f"{name} {refs[name]} " for name in sorted(refs)))
-    listing, _, output = clone.shell('read_branches_if_current "$@"', *arguments, stdin=expected).partition("\0")
+    listing, _, output = shell.call("read_branches_if_current", *arguments, stdin=expected).partition("\0")
     if not output:
         update_refs(dict(re.findall(r"([^ \n]+) (\w+)", listing)))
-        output = clone.call("read_branches", *arguments)
+        output = shell.call("read_branches", *arguments)
     header, _, log = output.partition("\0")
     current, head, local, synced, retired, own_base, keeps, empty = (header.split("\n") + [""] * 8)[:8]
     if not (head and own_base and all(OBJECT_ID.fullmatch(each) for each in (head, local, synced, retired) if each)):
         raise AgentError("git returned an invalid object ID", code="repository_failed")
-    position: Position = "session_branch" if current == f"refs/heads/{clone.branch}" else "other_branch"
+    position: Position = "session_branch" if current == f"refs/heads/{shell.branch}" else "other_branch"
     branches = Branches(
         head=head,
         base=base,
@@ -57,16 +58,16 @@ def read_branches(
         keeps_changes=bool(keeps),
         is_empty=bool(empty),
     )
-    branches = _read_merges(clone, branches)
+    branches = _read_merges(shell, history, branches)
     tip = remote or branches.synced
     published = branches.unmerged(tip) & {tip, branches.synced, *pushed} | branches.unmerged(closed) & {closed}
     has_base = any(base in branches.commits[each].parents for each in branches.history(tip))
     if not (tip and published) or has_base:  # Only a newer commit of the base branch can have the published changes.
         return branches
-    return replace(branches, landings=_find_landings(clone, branches, tip, published))
+    return replace(branches, landings=_find_landings(shell, branches, tip, published))
 
 
-def _read_merges(clone: GitClone, branches: Branches) -> Branches:
+def _read_merges(shell: CloneShell, history: GitHistory, branches: Branches) -> Branches:
     """Add to `branches` the files that each relevant merge commit has changed by itself, beyond an automatic merge.
 
     That is needed only if the head was rewritten and lacks published merge commits. It covers those commits, and the
@@ -78,14 +79,15 @@ def _read_merges(clone: GitClone, branches: Branches) -> Branches:
         return branches
     commits = dict(branches.commits)
     for merge in (*missing, *branches.list_merges(head - published)):
-        for own in _parse_log(clone.shell(_LOG_OWN_CHANGES, merge.id)):
+        changes = history.find_own_changes(merge.id)
+        for own in _parse_log(shell.call("log", "-1", changes)) if changes else ():
             commits[merge.id] = replace(merge, files=own.files)
     return replace(branches, commits=commits)
 
 
-def _find_landings(clone: GitClone, branches: Branches, tip: str, published: set[str]) -> dict[str, str]:
+def _find_landings(shell: CloneShell, branches: Branches, tip: str, published: set[str]) -> dict[str, str]:
     """Map each published commit to the first new commit of the base branch that has all of its changes, if any."""
-    log = clone.shell('log --first-parent -m --reverse "$1" "^$2"', branches.base, tip)
+    log = shell.run('log --first-parent -m --reverse "$1" "^$2"', branches.base, tip)
     upstream, landings = _parse_log(log), {}
     changed_upstream = {path for each in upstream for path in each.files}
     for commit in published:
@@ -93,14 +95,14 @@ def _find_landings(clone: GitClone, branches: Branches, tip: str, published: set
         if not any(changed_upstream & each.files.keys() for each in changes):
             continue
         script = 'g -c core.quotePath=true diff-tree -r --name-only "$(g merge-base "$1" "$2")" "$2"'
-        paths = set(clone.shell(script, branches.base, commit).splitlines())
+        paths = set(shell.run(script, branches.base, commit).splitlines())
         untouched, candidates = set(paths), []
         for each in upstream:
             untouched -= each.files.keys()
             if not untouched and paths & each.files.keys():
                 candidates.append(each.id)
         if candidates:
-            found = clone.shell(_FIND_LANDING, commit, *candidates[:_MAX_LANDING_CANDIDATES])
+            found = shell.call("find_landing", commit, *candidates[:_MAX_LANDING_CANDIDATES])
             if found in candidates:
                 landings[commit] = found
     return landings
