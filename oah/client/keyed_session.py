@@ -20,7 +20,7 @@ class KeyedSession:
         metadata: JSON data to store with the session.
         update: Give an open session the settings that a new one would get, from the submitted run onwards. It keeps
             its conversation and files. A setting that you omit returns to its default. A `title` and `labels`
-            that you give are set too, and its other labels stay.
+            are set if they differ from the previous request's, so a person's edits stay.
         **options: Further arguments of `Client.create_session`. Without `update`, they apply only to a new session.
     """
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from oah.client.base import ClientBase, omit_none, quote_id
 from oah.client.encoding import Ref
+from oah.client.keyed_session import KeyedSession
 from oah.core import documents
 
 
@@ -20,7 +21,7 @@ class ScheduleCalls(ClientBase):
         *,
         run: Mapping[str, Any],
         session_id: Ref | None = None,
-        session: Mapping[str, Any] | None = None,
+        session: Mapping[str, Any] | KeyedSession | None = None,
         timezone: str | None = None,
         overlap: str | None = None,
         workspace: Ref | None = None,
@@ -34,7 +35,8 @@ class ScheduleCalls(ClientBase):
             cron: Cron expression with five fields, or six with seconds first.
             run: Fields of each run, named as in the HTTP API. `input` is required.
             session_id: Existing session that receives every run.
-            session: Fields for a new session per run. `agent` is required.
+            session: Fields for a new session per run. `agent` is required. With a `key`, or as a `KeyedSession`, each
+                run goes to that key's conversation and has these settings.
             timezone: IANA time zone. Defaults to UTC.
             overlap: Action if the previous run is unfinished: `skip` (default), `queue` or `cancel_previous`.
             workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
@@ -48,6 +50,9 @@ class ScheduleCalls(ClientBase):
             InvalidRequest: `invalid_cron` or `unknown_timezone`.
             Conflict: `name_taken` if the name is in use.
         """
+        if isinstance(session, KeyedSession):
+            session = dict(session.fields)
+            workspace = session.pop("workspace", workspace)
         body = omit_none(
             name=name,
             cron=cron,

@@ -44,6 +44,8 @@ Release 0.9.0 enforces them under this name. It shows any other unknown option i
 """
 SUBMIT_WARNING = "submit_warning"
 """A stored run option that is not part of the API. The worker adds its text to the run's warnings."""
+MOVED_FROM = "moved_from"
+"""A stored run option that is not part of the API. It names the run's first session, if a rewind has moved the run."""
 OWN_PERMISSIONS = "own_permissions"
 """A stored session option that only an update can set. It is true while `oah exec --permissions own` lasts."""
 

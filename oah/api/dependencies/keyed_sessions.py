@@ -14,7 +14,7 @@ from oah.core.model.sessions.session import Session
 from oah.core.policy.sessions.keys import explain_unapplied_fields
 from oah.errors import Forbidden
 from oah.services.access import workspaces
-from oah.services.runs import sessions
+from oah.services.runs import keyed_sessions, sessions
 from oah.services.runs.keyed_sessions import KeyedSessions
 
 
@@ -37,24 +37,15 @@ def build_keyed_sessions(state: ApiState, caller: Principal, body: SessionBody, 
         rules=context.rules,
         by=caller.actor,
     )
-    update_idle = partial(
-        sessions.update,
+    return keyed_sessions.build_keyed_sessions(
         context.store,
         context.broker,
-        rules=context.rules,
-        by=caller.actor,
-        only_if_idle=True,
-        is_request=True,
-    )
-    return KeyedSessions(
-        store=context.store.sessions,
+        prepare,
+        body,
         workspace_id=workspace_id,
         key=key,
-        spec=body,
         rules=context.rules,
-        read_defaults=lambda: context.store.access.get_workspace(workspace_id).defaults,
-        prepare=prepare,
-        update_idle=update_idle,
+        by=caller.actor,
     )
 
 

@@ -11,11 +11,11 @@ from starlette.responses import Response
 
 from oah.api.auth import Principal, require_scope
 from oah.api.middleware.warnings import warn_if_unknown
-from oah.api.schemas.requests import SessionKey
 from oah.api.state import ApiState
 from oah.core.model.access.workspace import Scope
 from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
 from oah.core.specs.base import Body
+from oah.core.specs.session import SessionKey
 from oah.errors import Forbidden, InvalidRequest, Unavailable
 from oah.ports.store.sessions.short_ids import IdKind
 from oah.ports.store.types import RunSelection

@@ -30,6 +30,7 @@ from oah.core.specs.session import (
     ProcessLimit,
     Senders,
     SessionDefaults,
+    SessionKey,
     SessionSpec,
     WorktreeBody,
 )
@@ -60,12 +61,6 @@ def _validate_filter(text: str | None) -> str | None:
     return text
 
 
-def _validate_key(text: str) -> str:
-    if any(character < " " for character in text):
-        raise ValueError("a session key cannot contain a line break or another control character")
-    return text
-
-
 def split_names(values: list[str] | None) -> list[str]:
     """Normalize a repeated query parameter, which may also hold comma-separated names in any letter case."""
     return [normalize_name(name) for value in values or () for name in value.split(",")]
@@ -75,13 +70,6 @@ PathId = Annotated[str, Path(), AfterValidator(validate_id)]
 Cursor = Annotated[str | None, Query(), AfterValidator(_validate_cursor)]
 Filter = Annotated[str | None, Query(), AfterValidator(_validate_filter)]
 Limit = Annotated[int, Query(ge=1, le=500)]
-
-
-SessionKey = Annotated[
-    str,
-    Field(min_length=1, max_length=255, json_schema_extra={"pattern": r"^[^\x00-\x1f]*$"}),
-    AfterValidator(_validate_key),
-]
 
 
 class SessionBody(SessionSpec):

@@ -187,6 +187,7 @@ class _Stream:
         self._keep_alive_seconds = keep_alive.total_seconds()
         self._buffer: EventBuffer | None = None
         self._ended = False
+        self._has_moved = False
 
     async def frames(self) -> AsyncGenerator[bytes, None]:
         """Yield frames until the run ends, the client disconnects or the process stops."""
@@ -202,8 +203,7 @@ class _Stream:
         except (Unavailable, NotFound):
             return  # The client gets the error when it reconnects with Last-Event-ID.
         finally:
-            if self._buffer is not None:
-                self._streams.unsubscribe(self._target.session_id, self._buffer)
+            self._leave_session()
 
     async def _reset(self) -> AsyncIterator[bytes]:
         if self._after is None:
@@ -219,6 +219,9 @@ class _Stream:
             target = self._target
             async for part in self._read_pages():
                 yield part
+            if self._has_moved:
+                await self._reload_target()
+                continue
             self._last = max(self._last, target.seen)
             if target.run is not None and target.run.status.terminal:
                 self._ended = True
@@ -228,6 +231,11 @@ class _Stream:
             if position <= self._last:
                 return
             await self._reload_target()
+
+    def _leave_session(self) -> None:
+        if self._buffer is not None:
+            self._streams.unsubscribe(self._target.session_id, self._buffer)
+        self._buffer = None
 
     async def _read_pages(self) -> AsyncIterator[bytes]:
         while True:
@@ -245,7 +253,7 @@ class _Stream:
             events = await buffer.take(self._keep_alive_seconds)
             if frames := b"".join(self._render_consecutive(events, buffer)):  # Each write to the socket has a cost.
                 yield frames
-            if buffer.overrun:
+            if buffer.overrun or self._has_moved:
                 buffer.restart()
                 await self._reload_target()
                 return
@@ -265,15 +273,16 @@ class _Stream:
                 yield self._render(event)
 
     async def _reload_target(self) -> None:
+        """Read the session and the run again. If a rewind has moved the run, follow it from its new start."""
         run = self._target.run
-        self._target = await run_in_threadpool(
-            stream.load_source,
-            self._store.sessions,
-            self._store.runs,
-            self._target.session_id,
-            run.id if run else None,
-            None,
-        )
+        session_id, run_id = (self._target.session_id, None) if run is None else (None, run.id)
+        store = self._store
+        target = await run_in_threadpool(stream.load_source, store.sessions, store.runs, session_id, run_id, None)
+        if target.session_id != self._target.session_id:
+            self._leave_session()
+            self._last = 0
+        self._target = target
+        self._has_moved = False
 
     @property
     def _finished(self) -> bool:
@@ -284,6 +293,7 @@ class _Stream:
     def _render(self, event: Event) -> bytes:
         run = self._target.run
         if run is not None and event.run_id == run.id:
+            self._has_moved = event.type == EventType.RUN_MOVED
             if event.type in RUN_END_EVENTS:
                 self._ended = True
             elif event.type in RUN_RESUME_EVENTS:

@@ -151,6 +151,19 @@ class RunReleasedEvent(EventHeader):
     data: Annotated[RunReleasedData, "Details."]
 
 
+class RunMovedData(TypedDict):
+    """Details of a run that follows its key."""
+
+    session_id: Annotated[str, "ID of the run's new session."]
+
+
+class RunMovedEvent(EventHeader):
+    """The event for a run that follows its key to another session."""
+
+    type: Annotated[Literal["run.moved"], "Event type."]
+    data: Annotated[RunMovedData, "Details."]
+
+
 class RunEndedData(_Outcome):
     """Details of the end of a run."""
 
@@ -457,6 +470,7 @@ AnyEvent = (
     | RunAnsweredEvent
     | RunRecoveryEvent
     | RunReleasedEvent
+    | RunMovedEvent
     | RunEndedEvent
     | RunRetryingEvent
     | RunProgressEvent

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, Literal
 
-from pydantic import Field
+from pydantic import AfterValidator, Field
 
 from oah.core.model.messaging.message import WakeMode
 from oah.core.model.sessions.session import EnvValue
@@ -23,6 +23,19 @@ McpServers = Annotated[dict[ServerName, McpServerBody], Field(max_length=50)]
 MemoryLimit = Annotated[int, Field(ge=2**20, le=2**50)]
 ProcessLimit = Annotated[int, Field(ge=1, le=2**22)]
 Senders = Literal["workspace", "related"]
+
+
+def _validate_key(text: str) -> str:
+    if any(character < " " for character in text):
+        raise ValueError("a session key cannot contain a line break or another control character")
+    return text
+
+
+SessionKey = Annotated[
+    str,
+    Field(min_length=1, max_length=255, json_schema_extra={"pattern": r"^[^\x00-\x1f]*$"}),
+    AfterValidator(_validate_key),
+]
 
 
 class WorktreeBody(Body):
@@ -87,7 +100,14 @@ class SessionSpec(Body):
 
 
 class ScheduledSession(SessionSpec):
-    """Template for each scheduled run's own session. Refer to secrets by name."""
+    """Template for each scheduled run's own session, or for its settings under a key. Refer to secrets by name."""
+
+    key: SessionKey | None = Field(
+        default=None, description="Submit to the open session with this key, and create it if there is none."
+    )
+    update: bool = Field(
+        default=True, description="With `key`, give the runs these settings. Otherwise they have the session's."
+    )
 
 
 class SessionDefaults(SessionSpec):

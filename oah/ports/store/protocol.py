@@ -24,8 +24,9 @@ from oah.core.model.runs.run import (
     Step,
     StopReason,
 )
-from oah.core.model.sessions.session import HoldReason, Session, SessionState
+from oah.core.model.sessions.session import Description, HoldReason, Session, SessionState
 from oah.core.model.storage.path_moves import PathMoves
+from oah.core.model.storage.session_file import Upload
 from oah.errors import RequestError
 from oah.ports.attach import TerminalAuditStore
 from oah.ports.blobs import Blobs
@@ -89,6 +90,7 @@ from oah.ports.store.types import (
     OutputChunk,
     Page,
     RetryPlan,
+    Rewound,
     RunFence,
     RunFilter,
     RunTransitionResult,
@@ -431,9 +433,12 @@ class SessionStore(Protocol):
         """Return a session with the settings of its active run, which may be older than its own. Raises NotFound."""
         ...
 
-    def move_key(self, source: SessionId, key: str, new: Session, *, once: Idempotency | None, by: str) -> Session:
-        """Close a session and store `new` under its key, in one transaction. A repeated request gets its first result.
+    def move_key(
+        self, source: SessionId, key: str, new: Session, uploads: Sequence[Upload], *, once: Idempotency | None, by: str
+    ) -> Rewound:
+        """Close a session and store `new` under its key, in one transaction. A repeated request gets its first session.
 
+        `new` gets the session's schedules, its runs that have not started, its pending uploads and `uploads`.
         Raises Conflict `session_busy`, `session_key_taken` or `idempotency_conflict`.
         """
         ...
@@ -450,8 +455,16 @@ class SessionStore(Protocol):
         """Return all sessions that have had a key, oldest first."""
         ...
 
-    def is_submitted(self, workspace_id: WorkspaceId, idempotency_key: str) -> bool:
-        """Return whether a submit has used this idempotency key."""
+    def get_description(self, workspace_id: WorkspaceId, key: str) -> Description | None:
+        """Return the latest title and labels that a key's requests have named, or None if they are unknown."""
+        ...
+
+    def set_description(self, workspace_id: WorkspaceId, key: str, description: Description) -> None:
+        """Record the latest title and labels that a key's requests have named."""
+        ...
+
+    def find_submitted_run(self, workspace_id: WorkspaceId, idempotency_key: str) -> RunId | None:
+        """Return the run that a submit with this idempotency key has created or steered."""
         ...
 
     def relocate_sessions(self, moves: PathMoves, *, place: str) -> list[Session]:

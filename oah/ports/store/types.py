@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import datetime, timedelta
 from enum import Enum, StrEnum, auto
@@ -95,6 +95,15 @@ class AcceptedRun:
     """The active run that `interrupt` or `rollback` asked to stop."""
     steer: RunId | None = None
     """Request ID of the steer command, if no run was created. `run` is then the active run."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rewound:
+    """A rewind's new session, the runs that have moved to it, and the paths of the uploads that it lacks."""
+
+    session: Session
+    moved: Sequence[AcceptedRun] = ()
+    missing_uploads: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.event import Event
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
+from oah.core.options import MOVED_FROM
 from oah.ports.store.protocol import EventStore, RunStore, SessionStore
 
 PAGE = 500
@@ -57,6 +58,14 @@ def find_reset_position(store: EventStore, source: StreamSource, *, after: int) 
     first: Sequence[Event] = store.list_events(source.session_id, after=after, limit=1)
     oldest = first[0].number if first else source.seen + 1
     return oldest - 1 if oldest > after + 1 else None
+
+
+def translate_position(store: EventStore, source: StreamSource, after: int | None) -> int | None:
+    """Return the position at which a stream resumes. That of a moved run's earlier session means its new start."""
+    if not after or source.run is None or MOVED_FROM not in source.run.options:
+        return after
+    found = store.list_events(source.session_id, after=after - 1, limit=1, run_id=source.run.id)
+    return after if found and found[0].number == after else None
 
 
 def is_exhausted(store: EventStore, source: StreamSource, *, after: int) -> bool:

@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import contextlib
 import io
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import IO, TypeVar
 
 from oah.core.model.fleet.worker import WorkerReport
 from oah.core.model.ids import RunId, SessionId
+from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.home import HomeMode
-from oah.core.model.storage.session_file import FileEntry, Upload, normalize_path
+from oah.core.model.storage.session_file import MAX_PENDING_BYTES, FileEntry, Upload, normalize_path
 from oah.core.options import ATTACHMENT_DIRECTORY
-from oah.errors import Conflict, NotFound, RequestError, Unavailable
+from oah.errors import Conflict, NotFound, PayloadTooLarge, RequestError, Unavailable
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.store.protocol import OwnerStore, RunStore
 from oah.ports.store.runs.results import UploadStore
@@ -67,12 +69,47 @@ class SessionFiles:
         """
         if fork.home is not None and fork.home.place:  # The request is repeated, and the fork has run.
             return []
-        failed, present = [], self.uploads.pending_sizes(fork.id)
-        for path, is_executable in self.uploads.list_since(source.id, since).items():
+        present = self.uploads.pending_sizes(fork.id)
+        paths = {path: mode for path, mode in self._list_uploaded(source, since).items() if path not in present}
+        return self._copy_each(source, paths, partial(self.uploads.add, fork.id))
+
+    def read_carried(self, source: Session, since: RunId | None) -> tuple[list[Upload], list[str]]:
+        """Return the files of `carry_uploads` and the attachments of queued runs, and the paths that are unreadable.
+
+        A rewind stores these with its new session, because a moved run can start at once.
+        """
+        attached = self._list_queued_attachments(source)
+        ignore_file = [f"{ATTACHMENT_DIRECTORY}/.gitignore"] if attached else []
+        uploads: list[Upload] = []
+
+        def keep(upload: Upload) -> None:
+            if sum(len(each.content) for each in (*uploads, upload)) > MAX_PENDING_BYTES:
+                raise PayloadTooLarge("the uploads do not fit in the new session", code="too_many_uploads")
+            uploads.append(upload)
+
+        paths = dict.fromkeys((*ignore_file, *attached), False) | self._list_uploaded(source, since)
+        return uploads, self._copy_each(source, paths, keep)
+
+    def _list_uploaded(self, source: Session, since: RunId | None) -> dict[str, bool]:
+        uploaded = self.uploads.list_since(source.id, since).items()
+        return {path: mode for path, mode in uploaded if not path.startswith(f"{ATTACHMENT_DIRECTORY}/")}
+
+    def _list_queued_attachments(self, source: Session) -> list[str]:
+        names: list[str] = []
+        cursor = None
+        while source.queued_count:
+            page = self.runs.list_runs(RunFilter(session_id=source.id, status=(RunStatus.QUEUED,), cursor=cursor))
+            names += (each["name"] for run in page.items for each in run.options.get("attachments", ()))
+            if (cursor := page.next_cursor) is None:
+                break
+        return [name for name in names if name.startswith(f"{ATTACHMENT_DIRECTORY}/")]
+
+    def _copy_each(self, source: Session, paths: Mapping[str, bool], store: Callable[[Upload], None]) -> list[str]:
+        failed = []
+        for path, is_executable in paths.items():
             try:
-                if path not in present and not path.startswith(f"{ATTACHMENT_DIRECTORY}/"):
-                    self.download(source, path, content := io.BytesIO())
-                    self.uploads.add(fork.id, Upload(path, content.getvalue(), is_executable))
+                self.download(source, path, content := io.BytesIO())
+                store(Upload(path, content.getvalue(), is_executable))
             except NotFound:
                 continue
             except (RequestError, Unavailable):

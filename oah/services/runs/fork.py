@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from oah.core.model.ids import RunId, SessionId
@@ -44,7 +44,10 @@ class ForkSession:
         snapshot = self.choose_snapshot(source, run_id) if name is None else _locate_snapshot(source, run_id, name)
         request = {"fork": [source.id, name or run_id]}
         fork = self.derive(source, by=by)
-        stored = self.create(fork, source, snapshot, lambda copy: save(self.sessions, copy, key, request))
+        with self.copying(fork, source, snapshot) as copy:
+            stored = save(self.sessions, copy, key, request)
+        if stored.id != fork.id:
+            self.discard(fork)
         if run_id is None and name is None:
             self.copy_uploads(source, stored)
         return stored, stored.id != fork.id
@@ -53,21 +56,18 @@ class ForkSession:
         """Return an unsaved session with the settings of `source`."""
         return derive_session(source, SessionId(self.ids.new("ses")), by=by)
 
-    def create(self, fork: Session, source: Session, snapshot: str, store: Callable[[Session], Session]) -> Session:
-        """Copy a snapshot of `source` to the new session `fork`, and save that session by calling `store`.
+    @contextlib.contextmanager
+    def copying(self, fork: Session, source: Session, snapshot: str) -> Iterator[Session]:
+        """Copy a snapshot of `source` for the new session `fork`, and yield that session for the block to save.
 
-        For a repeated request, `store` returns the earlier session. The copy is then deleted, and that session is
-        returned.
+        If the block certainly fails, the copy is deleted.
         """
         try:
-            stored = store(self._copy_files(source, fork, snapshot))
+            yield self._copy_files(source, fork, snapshot)
         except OahError as error:
             if not isinstance(error, InDoubt):
-                self._discard(fork)
+                self.discard(fork)
             raise
-        if stored.id != fork.id:
-            self._discard(fork)
-        return stored
 
     def copy_uploads(self, source: Session, fork: Session) -> None:
         """Copy to `fork` the uploads of `source` that no run has written to disk yet.
@@ -125,7 +125,8 @@ class ForkSession:
         )
         return replace(fork, home=home, session_ref=session_ref)
 
-    def _discard(self, fork: Session) -> None:
+    def discard(self, fork: Session) -> None:
+        """Delete the copy for a session that was not saved, as after a repeated request."""
         with contextlib.suppress(OahError):
             self.snapshots.discard(fork.id)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, TypeVar, cast
 
 from oah.core.model.ids import WorkspaceId
@@ -19,14 +20,16 @@ from oah.core.policy.sessions.keys import (
     choose_level,
     explain_excess_rights,
     find_descriptive_changes,
+    merge_description,
     require_same_fixed_fields,
 )
 from oah.core.policy.sessions.settings import find_changes, read_settings, to_columns
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict, InvalidRequest
-from oah.ports.store.protocol import NewRun, SessionStore
+from oah.ports.broker.protocol import Broker
+from oah.ports.store.protocol import NewRun, SessionStore, Store
 from oah.ports.store.types import Idempotency, KeyOutcome
-from oah.services.runs.sessions import hash_request
+from oah.services.runs.sessions import hash_request, update
 
 T = TypeVar("T")
 
@@ -79,7 +82,7 @@ class KeyedSessions:
         The session is created if necessary. If it closes during the submit, the run goes to a new session with the same
         key. With `update`, the request's session settings apply from this run onwards.
         """
-        carry = self._carry_settings if update else self._carry_warning
+        carry = self._carry_settings if update else self.warn_of_excess_rights
         repeats = 0
         while True:
             session = self._choose_session(idempotency_key, prepare_run)
@@ -90,7 +93,27 @@ class KeyedSessions:
                 if error.code != "session_closed" or repeats > _MAX_REPEATS:
                     raise
 
-    def _carry_warning(self, session: Session, run: NewRun) -> NewRun:
+    def resolve_settings(self, session: Session) -> Session:
+        """Return an unsaved session with the settings that the request gives to an open `session`.
+
+        Raises the errors of `prepare`, or `Conflict` (`session_field_fixed`).
+        """
+        require_same_fixed_fields(self.spec, session)
+        level = choose_level(self.spec, session, self.read_defaults(), self.rules)
+        fields = {"agent": session.lane.profile, "pool": session.lane.pool, "permissions": level}
+        return self.prepare(self.spec.model_copy(update=fields))
+
+    def _describe(self, session: Session) -> None:
+        """Apply the request's new title and labels. These can change under an active run too."""
+        if not (self.spec.title or self.spec.labels):
+            return
+        previous = self.store.get_description(self.workspace_id, self.key)
+        if changes := find_descriptive_changes(self.spec, session, previous):
+            self.update_idle(session, changes)
+        if (latest := merge_description(self.spec, previous)) != previous:
+            self.store.set_description(self.workspace_id, self.key, latest)
+
+    def warn_of_excess_rights(self, session: Session, run: NewRun) -> NewRun:
         """Add a warning to the run if the existing session grants more rights than the request asked for."""
         warning = explain_excess_rights(self.spec, session, self.rules)
         return run if warning is None else _with_option(run, SUBMIT_WARNING, warning)
@@ -103,14 +126,10 @@ class KeyedSessions:
 
         Raises the errors of `prepare` and `update_idle`, or `Conflict` (`session_field_fixed`).
         """
-        if run.idempotency_key and self.store.is_submitted(self.workspace_id, run.idempotency_key):
+        if run.idempotency_key and self.store.find_submitted_run(self.workspace_id, run.idempotency_key):
             return run  # A repeated request must not undo a later update.
-        require_same_fixed_fields(self.spec, session)
-        level = choose_level(self.spec, session, self.read_defaults(), self.rules)
-        fields = {"agent": session.lane.profile, "pool": session.lane.pool, "permissions": level}
-        settings = read_settings(self.prepare(self.spec.model_copy(update=fields)))
-        if described := find_descriptive_changes(self.spec, session):
-            self.update_idle(session, described)  # These can change under an active run too.
+        settings = read_settings(self.resolve_settings(session))
+        self._describe(session)
         if changes := find_changes(session, settings):
             try:
                 self.update_idle(session, changes)
@@ -139,6 +158,30 @@ class KeyedSessions:
         result = self.store.open_keyed_session(self.workspace_id, self.key, new, once)
         assert result is not None  # only a call without a new session finds none
         return result
+
+
+def build_keyed_sessions(
+    store: Store,
+    broker: Broker,
+    prepare: Callable[[SessionSpec], Session],
+    spec: SessionSpec,
+    *,
+    workspace_id: WorkspaceId,
+    key: str,
+    rules: admission.AdmissionRules,
+    by: str,
+) -> KeyedSessions:
+    """Build the service for one request. `prepare` builds an unsaved session in the workspace."""
+    return KeyedSessions(
+        store=store.sessions,
+        workspace_id=workspace_id,
+        key=key,
+        spec=spec,
+        rules=rules,
+        read_defaults=lambda: store.access.get_workspace(workspace_id).defaults,
+        prepare=prepare,
+        update_idle=partial(update, store, broker, rules=rules, by=by, only_if_idle=True, is_request=True),
+    )
 
 
 def _with_option(run: NewRun, name: str, value: object) -> NewRun:

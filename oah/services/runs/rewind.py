@@ -1,43 +1,52 @@
 """Rewind the conversation that a session key names to the end of an earlier run.
 
 A *session key* is the caller's own name for an open session. Rewinding forks the session, moves the key to the fork and
-closes the original session. The original keeps its runs, events and files.
+closes the original session. The original keeps its finished runs, its events and its files. Its schedules and the runs
+that have not started follow the key.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import cast
 
-from oah.core.model.ids import RunId, WorkspaceId
+from oah.core.model.ids import EpochId, RunId, WorkspaceId
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.home import EMPTY_SNAPSHOT
 from oah.core.options import REWOUND_TO, SessionOptions
 from oah.core.policy.access import admission
 from oah.core.policy.sessions.history import History, find_rewind_target, trace_history
-from oah.errors import Conflict, InvalidRequest, NotFound
+from oah.errors import Conflict, InvalidRequest, LeaseError, NotFound, Unavailable
+from oah.ports.broker.protocol import Broker
 from oah.ports.store.protocol import Store
-from oah.ports.store.types import Idempotency
+from oah.ports.store.types import Idempotency, Rewound
+from oah.services.dispatch.placement import SessionPlacement
+from oah.services.runs.files import SessionFiles
 from oah.services.runs.fork import ForkSession, require_own_directory
-from oah.services.runs.sessions import hash_request
+from oah.services.runs.sessions import close_warm_agent, hash_request
+from oah.services.runs.submit import enqueue_accepted
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RewindSession:
     """Moves a session's key to a fork of an earlier state, and closes the session.
 
     The fork has the session's current settings, and the conversation and files of the chosen run.
     """
 
+    store: Store
+    broker: Broker
+    epoch: Callable[[], EpochId | None]
     fork: ForkSession
+    files: SessionFiles
 
-    def __call__(self, session: Session, run_id: RunId | None, key: str | None, *, by: str) -> tuple[Session, bool]:
+    def __call__(self, session: Session, run_id: RunId | None, key: str | None, *, by: str) -> tuple[Rewound, bool]:
         """Rewind to the end of a run, by default the latest completed run.
 
-        `key` is an idempotency key, not the session key. Returns the fork, and whether `key` was used before. Raises
+        `key` is an idempotency key, not the session key. Returns the result, and whether `key` was used before. Raises
         the errors of `ForkSession`, InvalidRequest, or Conflict `session_busy`, `session_key_taken` or
         `snapshot_unavailable`.
         """
@@ -52,10 +61,27 @@ class RewindSession:
         new = self.fork.derive(session, by=by)
         if target is not None:
             new = replace(new, options=cast(SessionOptions, {**new.options, REWOUND_TO: target}))
-        store = partial(self.fork.sessions.move_key, session.id, session.key, once=once, by=by)
-        stored = self.fork.create(new, origin, snapshot, store)
-        self.fork.copy_uploads(session, stored)
-        return stored, stored.id != new.id
+        uploads, unreadable = self.files.read_carried(session, target)
+        with self.fork.copying(new, origin, snapshot) as copy:
+            rewound = self.store.sessions.move_key(session.id, session.key, copy, uploads, once=once, by=by)
+        if rewound.session.id != new.id:
+            self.fork.discard(new)
+            return rewound, True
+        self._enqueue(session, rewound)
+        close_warm_agent(self.store.commands, self.broker, session.id, by=by)
+        return replace(rewound, missing_uploads=[*unreadable, *rewound.missing_uploads]), False
+
+    def _enqueue(self, source: Session, rewound: Rewound) -> None:
+        """Tell Redis about the moved runs. After a failure, the relay does so."""
+        if not rewound.moved:
+            return
+        with suppress(Unavailable, LeaseError):
+            last_event = self.store.sessions.get_session(source.id, None).event_seq
+            self.broker.publish_event_hints([(source.id, last_event)])
+            if (epoch := enqueue_accepted(self.broker, self.store, self.epoch(), rewound.moved)) is not None:
+                placement = SessionPlacement(self.store, self.broker)
+                placement.follow_holds(epoch, [rewound.session.id] if rewound.session.holds else [])
+                placement.mark_enqueued(epoch, [each.run.id for each in rewound.moved])
 
     def _choose_state(self, session: Session, run_id: RunId | None) -> tuple[RunId | None, Session, str]:
         """Return the run to rewind to, a session that has its snapshot, and that snapshot's key.

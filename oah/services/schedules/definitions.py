@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -13,16 +14,19 @@ from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.core.model.runs.schedule import Firing, FiringOutcome, Overlap, Schedule
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.access import admission
+from oah.core.policy.sessions.keys import limit_default_level
+from oah.core.policy.sessions.settings import apply_columns, read_settings, to_columns
 from oah.core.specs.run import ScheduledRun
-from oah.core.specs.session import ScheduledSession
+from oah.core.specs.session import ScheduledSession, SessionSpec
 from oah.errors import Conflict, InvalidRequest, LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.changes import DueChange
 from oah.ports.store.protocol import AcceptedRun, NewRun, Store, SubmitLimits
-from oah.ports.store.runs.schedules import CronTimes, DueRun, NewSchedule
+from oah.ports.store.runs.schedules import CronTimes, DueRun, KeyedTarget, NewSchedule
 from oah.services.changes.firings import ChangeFirings
 from oah.services.runs import sessions, submit
+from oah.services.runs.keyed_sessions import KeyedSessions, build_keyed_sessions
 
 MAX_UPDATE_ATTEMPTS = 5
 """Maximum update attempts when the schedule changes concurrently."""
@@ -30,7 +34,7 @@ MAX_UPDATE_ATTEMPTS = 5
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduleRequest:
-    """An unvalidated schedule. Set either `session_id` or `session`, a template for one new session per run."""
+    """An unvalidated schedule. Set either `session_id` or `session`, a template with or without a key."""
 
     workspace_id: WorkspaceId
     name: str
@@ -136,7 +140,10 @@ class ScheduleService:
 
     def prepare_run(self, schedule: Schedule, fire_at: datetime, *, by: str) -> DueRun:
         """Prepare the run and any new session for a fire time. Raises `InvalidRequest` or `PayloadTooLarge`."""
-        session, run = self._prepare(schedule.template, schedule.workspace_id, schedule.session_id, by=by)
+        template, workspace_id = schedule.template, schedule.workspace_id
+        if (keyed := self._find_keyed_sessions(template, workspace_id, by=by)) is not None:
+            return self._prepare_keyed_run(template, keyed, keyed.open(None, {})[0], fire_at, by=by)
+        session, run = self._prepare(template, workspace_id, schedule.session_id, by=by)
         return DueRun(fire_at=fire_at, run=run, session=session)
 
     def enqueue(self, accepted: AcceptedRun) -> None:
@@ -175,25 +182,60 @@ class ScheduleService:
         self, template: Mapping[str, Any], workspace_id: WorkspaceId, session_id: SessionId | None, *, by: str = ""
     ) -> tuple[Session | None, NewRun]:
         """Build the run of a template, and a session for it unless `session_id` names one."""
-        session = None
-        if session_id is None:
-            session_spec = ScheduledSession.parse(template.get("session"), "session")
-            session = sessions.prepare(
-                self.store,
-                self.clock,
-                self.ids,
-                session_spec,
-                workspace_id=workspace_id,
-                agents=self.agents,
-                rules=self.rules,
-                by=by,
-            )
-            session_id = session.id
-        spec = ScheduledRun.parse(template.get("run"), "run")
-        submit.check_agent_options(
-            spec, self.rules, lambda: session or self.store.sessions.get_session(session_id, workspace_id)
+        if session_id is not None:
+            get_session = partial(self.store.sessions.get_session, session_id, workspace_id)
+            return None, self._prepare_submit(template, workspace_id, session_id, get_session, by=by)
+        session = self._prepare_session(workspace_id, by, ScheduledSession.parse(template.get("session"), "session"))
+        return session, self._prepare_submit(template, workspace_id, session.id, lambda: session, by=by)
+
+    def _find_keyed_sessions(
+        self, template: Mapping[str, Any], workspace_id: WorkspaceId, *, by: str
+    ) -> KeyedSessions | None:
+        """Return the service for the template's session key, if it names one."""
+        if (key := (template.get("session") or {}).get("key")) is None:
+            return None
+        spec = ScheduledSession.parse(template["session"], "session")
+        prepare = partial(self._prepare_session, workspace_id, by)
+        return build_keyed_sessions(
+            self.store, self.broker, prepare, spec, workspace_id=workspace_id, key=key, rules=self.rules, by=by
         )
-        return session, submit.prepare(
+
+    def _prepare_keyed_run(
+        self, template: Mapping[str, Any], keyed: KeyedSessions, session: Session, fire_at: datetime, *, by: str
+    ) -> DueRun:
+        """Prepare a run for the key's `session`. The template's settings apply to that run alone."""
+        own = None
+        if template["session"].get("update", True):
+            settings = limit_default_level(keyed.spec, keyed.resolve_settings(session), session, self.rules)
+            own = apply_columns(session, to_columns(read_settings(settings)))
+        run = self._prepare_submit(template, session.workspace_id, session.id, lambda: own or session, by=by)
+        run = run if own else keyed.warn_of_excess_rights(session, run)
+        return DueRun(fire_at=fire_at, run=run, session=None, keyed=KeyedTarget(own))
+
+    def _prepare_session(self, workspace_id: WorkspaceId, by: str, spec: SessionSpec) -> Session:
+        return sessions.prepare(
+            self.store,
+            self.clock,
+            self.ids,
+            spec,
+            workspace_id=workspace_id,
+            agents=self.agents,
+            rules=self.rules,
+            by=by,
+        )
+
+    def _prepare_submit(
+        self,
+        template: Mapping[str, Any],
+        workspace_id: WorkspaceId,
+        session_id: SessionId,
+        get_session: Callable[[], Session],
+        *,
+        by: str,
+    ) -> NewRun:
+        spec = ScheduledRun.parse(template.get("run"), "run")
+        submit.check_agent_options(spec, self.rules, get_session)
+        return submit.prepare(
             self.store.runs,
             self.clock,
             self.ids,
@@ -221,6 +263,14 @@ class ScheduleService:
         ):
             raise Conflict(f"session {session_id} is closed and does not accept runs", code="session_closed")
         template = {"run": dict(run), **({} if session is None else {"session": dict(session)})}
+        if (keyed := self._find_keyed_sessions(template, workspace_id, by="")) is not None:
+            if change is not None:
+                raise InvalidRequest("a schedule for a change cannot name a session key")
+            found = self.store.sessions.find_keyed_session(workspace_id, keyed.key, idempotency_key=None)
+            self._prepare_keyed_run(template, keyed, found or keyed.prepare(keyed.spec), self.clock.now(), by="")
+            return template
+        if session is not None and {"key", "update"} & session.keys():
+            raise InvalidRequest("session.key is missing", hint="give a key, or omit session.key and session.update")
         if change is None:
             self._prepare(template, workspace_id, session_id)
             return template

@@ -16,7 +16,7 @@ from itertools import count
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.schedule import Firing, FiringOutcome, Schedule, build_refused_firing
 from oah.core.policy.runs.schedules import FiringPlan, ScheduleRules, ScheduleView, plan_firing
-from oah.errors import InvalidRequest, NotFound, RequestError
+from oah.errors import Conflict, InvalidRequest, NotFound, RequestError
 from oah.ports.store.changes import DueChange
 from oah.ports.store.runs.schedules import DueRun, DueSchedule
 from oah.ports.telemetry import Telemetry
@@ -104,7 +104,8 @@ class CronScheduler:
                 due = self.service.prepare_firing(schedule, decision.fire, by=by)
             except RequestError as error:
                 firings.append(build_refused_firing(schedule, decision.fire, error))
-        self._record_firings(schedule, firings, due, following=following)
+        with contextlib.suppress(Conflict):  # The key has moved, so the next pass finds its new session.
+            self._record_firings(schedule, firings, due, following=following)
 
     def _record_firings(
         self,

@@ -6,9 +6,9 @@ from uuid import uuid4
 
 import pytest
 from click.testing import CliRunner
-from sqlalchemy import delete
+from sqlalchemy import delete, null
 
-from oah.adapters.sql.schema.runs import idempotency_keys, sessions
+from oah.adapters.sql.schema.runs import idempotency_keys, session_keys, sessions
 from oah.cli.main import oah
 from oah.client import ApiWarning, Client, KeyedSession
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
@@ -236,9 +236,10 @@ def test_patch_says_that_a_fixed_field_cannot_change(shared_api, client, name):
 
 def test_rewind_moves_the_key_once_and_only_from_an_idle_session(shared_api, client, ticket):
     old = client.submit(ticket, "x")["session_id"]
-    with pytest.raises(Conflict, match="queued run"):
+    active = shared_api.start(old)
+    with pytest.raises(Conflict, match="is active"):
         client.fork_session(old, rewind=True)
-    shared_api.work(old)
+    shared_api.settle(active)
     once = uuid4()
     new = client.fork_session(old, rewind=True, idempotency_key=once)
     assert client.fork_session(old, rewind=True, idempotency_key=once)["id"] == new["id"]
@@ -293,6 +294,26 @@ def test_update_sets_the_title_and_the_labels_that_it_names(client, ticket):
         assert (session["title"], session["labels"]) == ("New", {"a": "1", "b": "2", "customer": "7"})
 
 
+@pytest.mark.parametrize("is_from_earlier_release", [False, True])
+def test_repeated_title_and_labels_keep_a_persons_edits(shared_api, client, ticket, is_from_earlier_release):
+    def send(title="New ticket", **labels):
+        run = client.submit(KeyedSession(ticket.key, "shell", update=True, title=title, labels=labels), "x")
+        session = client.session(run["session_id"])
+        return session["id"], (session["title"], session["labels"])
+
+    first, _ = send(state="new", team="none")
+    client.update_session(first, title="Refund", labels={"state": "triaged", "team": "billing"})
+    if is_from_earlier_release:
+        execute_sql(shared_api, session_keys.update().filter_by(key=ticket.key).values(description=null()))
+    assert send(state="new", team="none", lang="de")[1] == (
+        "Refund",
+        {"state": "triaged", "team": "billing", "lang": "de"},
+    )
+    client.fork_session(first, rewind=True)
+    assert send(state="paid", team="none")[1] == ("Refund", {"state": "paid", "team": "billing", "lang": "de"})
+    assert send("Paid", state="paid")[1][0] == "Paid"
+
+
 def test_commands_take_a_key_unless_it_is_also_an_id(shared_api, client, ticket):
     def invoke(*words):
         env = {"OAH_API_KEY": shared_api.secrets["runner"], "OAH_API_URL": shared_api.url}
@@ -315,3 +336,17 @@ def test_cancel_by_key_selects_only_that_conversation(shared_api, client, ticket
         with shared_api.http() as http:
             http.post("/v1/runs/cancel", json={"filter": {"key": key}}).raise_for_status()
     assert [client.run(each)["status"] for each in (own, other)] == ["cancelled", "queued"]
+
+
+def test_rewind_moves_a_delayed_run_and_a_schedule(client, ticket):
+    run = client.submit(KeyedSession(ticket.key, "shell", max_processes=5), "x", delay=600)
+    client.update_session(old := run["session_id"], title="Late order")
+    schedule = client.create_schedule(f"s{uuid4().hex}", "@yearly", run={"input": "x"}, session_id=old)
+    new = client.fork_session(old, rewind=True)["id"]
+    assert (client.run(run)["session_id"], client.schedule(schedule)["session_id"]) == (new, new)
+    assert [client.session(each)["queued_count"] for each in (old, new)] == [0, 1]
+    client.update_schedule(schedule, session={"key": ticket.key, "max_processes": 7})
+    assert client.run(client.trigger_schedule(schedule)["run_id"])["session_id"] == new
+    assert client.session(new)["max_processes"] == 5
+    client.close_session(new, cancel=True)
+    client.delete_schedule(schedule)

@@ -75,6 +75,7 @@ PUBLIC = """
 OTHERS = {
     "A caller's own data is stored and shown unchanged.": """
         workspaces.answers sessions.env sessions.labels sessions.metadata runs.metadata messages.tags
+        session_keys.description
     """,
     "A list of values has no keys.": """
         workspaces.allowed_hosts api_keys.scopes webhooks.events breakers.session_ids change_firings.repositories

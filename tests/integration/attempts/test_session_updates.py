@@ -1,5 +1,6 @@
 """A key's conversation takes new settings between runs, and can return to an earlier run."""
 
+import warnings
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -13,7 +14,7 @@ from oah.errors import Conflict
 from tests.support.agents.scripted_agent import failure, hold, reply
 from tests.support.harnesses.attempts import AGENT
 from tests.support.harnesses.retention import age
-from tests.support.harnesses.store_driver import StoreDriver
+from tests.support.harnesses.store_driver import RawDatabase, StoreDriver
 
 pytestmark = pytest.mark.expensive
 
@@ -188,3 +189,27 @@ def test_another_default_agent_does_not_raise_the_level(site, later, named):
     site.session = KeyedSession("ticket-7", named, update=True, permissions="all")
     site.result(site.submit())
     assert [each.spec.options.get("permissions") for each in site.agent.turns] == ["read_only", "read_only", "all"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_from_earlier_release", "gained"),
+    [
+        ({"permissions": "read_only"}, {"permissions": "all"}, True, ["permissions"]),
+        ({"permissions": "all"}, {"permissions": "read_only"}, True, []),
+        ({"env": {"TOKEN": "a"}}, {"env": {"TOKEN": "b"}}, True, ["env"]),
+        ({"env": {"TOKEN": "a"}}, {"env": {}}, True, []),
+        ({"permissions": "read_only"}, {"permissions": "all"}, False, []),
+    ],
+)
+def test_requeue_warns_if_an_earlier_release_has_not_kept_the_rights(
+    site, first, second, is_from_earlier_release, gained
+):
+    """Release 0.9.0 applied a request as an explicit update applies today."""
+    run = site.result(submit(site, update=True, **first))
+    site.client.update_session(run["session_id"], **second)
+    if is_from_earlier_release:
+        RawDatabase(site.database_url).query("UPDATE audit SET tracks_runs = NULL")
+    with warnings.catch_warnings(record=True, action="always", category=ApiWarning) as caught:
+        site.client.requeue(run["id"])
+    for texts in ([str(each.message) for each in caught], site.result(run["id"])["warnings"]):
+        assert [each.partition("did not keep its ")[2].partition(";")[0] for each in texts] == gained

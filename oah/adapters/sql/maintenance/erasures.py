@@ -18,6 +18,7 @@ from oah.adapters.sql.maintenance.watch_texts import clear_watch_texts
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
 from oah.adapters.sql.runs.conversations import select_conversation
 from oah.adapters.sql.runs.list_filters import list_conditions
+from oah.adapters.sql.schedules.definitions import list_keyed_schedules
 from oah.adapters.sql.schema.blobs import deleted_sessions
 from oah.adapters.sql.schema.bus import bus_tables
 from oah.adapters.sql.schema.delegation import delegations
@@ -98,6 +99,10 @@ class ErasureRepository(Repository):
         with self._database.write() as connection:
             kept = {"kept_forks": list(plan.kept_forks), "kept_sessions": list(plan.kept_sessions)}
             connection.execute(erasures.insert().values(**row, **kept, created_at=now()))
+            if not plan.kept_sessions:  # A firing would open the conversation again.
+                keyed = list_keyed_schedules(connection, plan.workspace_id, _list_keys(connection, plan.session_ids))
+                clear_details(connection, keyed)
+                _delete(connection, keyed, schedule_firings.c.schedule_id, schedules.c.id)
             members = [{"erasure_id": erasure_id, "session_id": each} for each in plan.session_ids]
             connection.execute(erased_sessions.insert(), members)
             write_audit_entries(
@@ -236,13 +241,17 @@ def _list_children(connection: Connection, session_ids: Collection[SessionId], c
     return {*connection.scalars(created), *connection.scalars(delegated)}
 
 
+def _list_keys(connection: Connection, session_ids: Collection[SessionId]) -> set[str]:
+    keys = select(sessions.c.caller_key).where(in_values(connection, sessions.c.id, session_ids))
+    return set(connection.scalars(keys)) - {None}
+
+
 def _list_conversations(
     connection: Connection, workspace_id: WorkspaceId, session_ids: Collection[SessionId]
 ) -> set[SessionId]:
     """Return the sessions that have had the key of any of these."""
-    keys = select(sessions.c.caller_key).where(in_values(connection, sessions.c.id, session_ids))
     found = set[SessionId]()
-    for key in set(connection.scalars(keys)) - {None}:
+    for key in _list_keys(connection, session_ids):
         found.update(connection.scalars(select_conversation(workspace_id, key)))
     return found
 

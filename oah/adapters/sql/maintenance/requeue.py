@@ -24,6 +24,7 @@ from oah.adapters.sql.dead_letter_writer import mark_redriven
 from oah.adapters.sql.maintenance.jobs import record_job_progress
 from oah.adapters.sql.monitoring.endings import keep_uncounted_endings
 from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.earlier_rights import warn_of_gained_rights
 from oah.adapters.sql.runs.list_filters import match_selection, select_conditions
 from oah.adapters.sql.runs.runs import EXCERPT_COLUMNS
 from oah.adapters.sql.schema.maintenance import job_items, jobs
@@ -118,6 +119,7 @@ def requeue_locked_runs(transaction: Transaction, found: Sequence[Run], origin: 
         for run, position in zip(found, transaction.allocate_positions([run.session_id for run in found]), strict=True)
     ]
     keep_uncounted_endings(connection, [run.id for run in found])
+    warn_of_gained_rights(transaction, found)
     numbers = transitions.requeue(transaction, changes, StartReason.REQUEUED, **_RESET_COLUMNS)
     event_data = {change.run.id: change.data for change in changes}
     _insert_requeue_steps(connection, found, event_data)

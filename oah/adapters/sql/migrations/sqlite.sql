@@ -55,7 +55,7 @@ CREATE TABLE audit (
 	actor TEXT NOT NULL,
 	action TEXT NOT NULL,
 	subject TEXT NOT NULL,
-	data JSON DEFAULT '{}' NOT NULL, workspace_id TEXT, conversation TEXT,
+	data JSON DEFAULT '{}' NOT NULL, workspace_id TEXT, conversation TEXT, tracks_runs BOOLEAN,
 	CONSTRAINT pk_audit PRIMARY KEY (id)
 );
 
@@ -702,7 +702,7 @@ CREATE TABLE session_activity (
 CREATE TABLE session_keys (
 	workspace_id TEXT NOT NULL,
 	"key" TEXT NOT NULL,
-	session_id TEXT,
+	session_id TEXT, description JSON,
 	CONSTRAINT pk_session_keys PRIMARY KEY (workspace_id, "key"),
 	CONSTRAINT fk_session_keys_session_id FOREIGN KEY(session_id) REFERENCES sessions (id) ON DELETE CASCADE
 );
@@ -1193,7 +1193,7 @@ CREATE UNIQUE INDEX ux_worker_commands_request_id ON worker_commands (request_id
 
 INSERT INTO oah_schema_compatibility VALUES ('0.1.0');
 
-INSERT INTO oah_schema_revision VALUES ('0032');
+INSERT INTO oah_schema_revision VALUES ('0033');
 
 INSERT INTO oah_schema_version VALUES ('0010');
 

@@ -36,9 +36,9 @@ from sqlalchemy import (
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, decode_description, decode_object, session_from_row
 from oah.adapters.sql.db.transaction import Transaction, pick_columns
-from oah.adapters.sql.runs.session_audit import audit_session
+from oah.adapters.sql.runs.session_audit import audit_settings
 from oah.adapters.sql.schema.runs import ACTIVE, ENDED, QUEUED, run_settings, runs, sessions
-from oah.core.model.ids import SessionId
+from oah.core.model.ids import RunId, SessionId
 from oah.core.model.sessions.session import Session
 from oah.core.options import PENDING_SETTINGS
 from oah.core.policy.sessions.settings import (
@@ -125,6 +125,11 @@ def apply_requests(transaction: Transaction, fence: RunFence) -> bool:
     return True
 
 
+def give_own_settings(connection: Connection, session: Session, run_id: RunId) -> None:
+    """Let a queued run use the settings of `session`, without changing those of its locked session."""
+    connection.execute(update(runs).filter_by(id=run_id).values(settings_version=_add_copy(connection, session)))
+
+
 def delete_unused_copies(connection: Connection, session_ids: Collection[str]) -> None:
     """Delete the copies of settings that no run of these locked sessions uses any more."""
     unused = ~exists().where(_IS_RUNS_COPY)
@@ -190,7 +195,7 @@ def _replace_settings(
         name: {"from": describe_for_audit(name, old.get(name)), "to": describe_for_audit(name, new.get(name))}
         for name in changed
     }
-    audit_session(transaction, before.id, "session.changed", by=by, data=data)
+    audit_settings(transaction, before.id, data, by=by)
     values = {"env": dict(after.env), "options": dict(after.options) or null()}
     connection.execute(update(sessions).filter_by(id=before.id).values(**values))
 

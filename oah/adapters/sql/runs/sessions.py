@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
@@ -16,12 +16,20 @@ from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction, pick_columns
 from oah.adapters.sql.lookup_indexes import HAS_FILE_WARNINGS
-from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs import later_work, transitions
 from oah.adapters.sql.runs.conversations import SELECT_LAST_COMPLETED, select_conversation
 from oah.adapters.sql.runs.list_filters import list_conditions
 from oah.adapters.sql.runs.listing import PageCandidates
 from oah.adapters.sql.runs.session_audit import WORKSPACE_INDEX, audit_session, was_open
-from oah.adapters.sql.runs.session_keys import assign_key, locked_key, select_latest, select_submitted
+from oah.adapters.sql.runs.session_keys import (
+    assign_key,
+    find_submitted,
+    find_submitted_run,
+    locked_key,
+    read_description,
+    select_latest,
+    write_description,
+)
 from oah.adapters.sql.runs.session_settings import (
     SELECT_ACTING_SESSION,
     acting_session_from_row,
@@ -31,11 +39,12 @@ from oah.adapters.sql.runs.session_settings import (
 from oah.adapters.sql.schema.erasures import erased_sessions
 from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, run_events, runs, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.sessions.session import HoldReason, Session, SessionState
+from oah.core.model.sessions.session import Description, HoldReason, Session, SessionState
 from oah.core.model.storage.path_moves import PathMoves
+from oah.core.model.storage.session_file import Upload
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.protocol import Page
-from oah.ports.store.types import Idempotency, KeyOutcome, ListFilter, RunFence, SessionOverview
+from oah.ports.store.types import Idempotency, KeyOutcome, ListFilter, Rewound, RunFence, SessionOverview
 
 UPDATABLE_FIELDS = frozenset({"title", "labels", "metadata", "cwd", "env", "session_ref", "wake", "options"})
 
@@ -97,8 +106,8 @@ class SessionRepository(Repository):
 
     def find_keyed_session(self, workspace_id: WorkspaceId, key: str, *, idempotency_key: str | None) -> Session | None:
         with self._database.read() as connection:
-            if idempotency_key and (earlier := connection.scalar(select_submitted(workspace_id, idempotency_key))):
-                return _get_session(connection, SessionId(earlier), workspace_id)
+            if idempotency_key and (earlier := find_submitted(connection, workspace_id, idempotency_key)):
+                return _get_session(connection, earlier, workspace_id)
             is_holder = sessions.c.id.in_(select_latest(workspace_id, key)) & (sessions.c.state == "open")
             row = connection.execute(select(*pick_columns(sessions, SESSION_COLUMNS)).where(is_holder)).first()
             return None if row is None else session_from_row(row)
@@ -117,6 +126,7 @@ class SessionRepository(Repository):
                 return None
             insert_session(connection, new)
             assign_key(transaction, workspace_id, key, new.id)
+            write_description(connection, workspace_id, key, Description(new.title, new.labels))
             return _get_session(connection, new.id, workspace_id), KeyOutcome.CREATED
 
     def get_session_workspaces(self, session_ids: Collection[SessionId]) -> dict[SessionId, WorkspaceId]:
@@ -230,26 +240,29 @@ class SessionRepository(Repository):
         with self._database.read() as connection:
             return _get_acting_session(connection, session_id, workspace_id)
 
-    def move_key(self, source: SessionId, key: str, new: Session, *, once: Idempotency | None, by: str) -> Session:
+    def move_key(
+        self, source: SessionId, key: str, new: Session, uploads: Sequence[Upload], *, once: Idempotency | None, by: str
+    ) -> Rewound:
         workspace_id = new.workspace_id
-        with (
-            self._locked_session(source, workspace_id) as transaction,
-            locked_key(transaction, workspace_id, key) as holder,
-        ):
-            if once is not None and (earlier := _record_request(transaction, workspace_id, once, new.id)):
-                return _get_session(transaction.connection, earlier, workspace_id)
-            if holder not in (None, source):
-                message = f"the key {key!r} of session {source} now names the open session {holder}"
-                raise Conflict(message, code="session_key_taken", hint="rewind that session instead")
-            if _is_busy(transaction, source, counts_queued=True):
-                message = f"session {source} has an active or a queued run"
-                raise Conflict(message, code="session_busy", hint="wait for its runs, or cancel them")
-            if holder is not None:
+        with self._database.write() as connection:
+            later_work.lock_schedules(connection, workspace_id, source)
+            transaction = Transaction(self._database, connection, [source])
+            _require_session(transaction.sessions.get(source), source, workspace_id)
+            with locked_key(transaction, workspace_id, key) as holder:
+                if once is not None and (earlier := _record_request(transaction, workspace_id, once, new.id)):
+                    return Rewound(_get_session(connection, earlier, workspace_id))
+                if holder not in (None, source):
+                    message = f"the key {key!r} of session {source} now names the open session {holder}"
+                    raise Conflict(message, code="session_key_taken", hint="rewind that session instead")
+                insert_session(connection, new)
+                moved = later_work.move_runs(transaction, source, new)
+                later_work.move_schedules(connection, workspace_id, source, new.id)
+                refused = later_work.copy_uploads(connection, source, new.id, uploads)
                 transitions.close_session(transaction, source)
-            audit_session(transaction, source, "session.closed", by=by, data={"key_moved_to": new.id})
-            insert_session(transaction.connection, new)
-            assign_key(transaction, workspace_id, key, new.id)
-            return _get_session(transaction.connection, new.id, workspace_id)
+                audit_session(transaction, source, "session.closed", by=by, data={"key_moved_to": new.id})
+                assign_key(transaction, workspace_id, key, new.id)
+            transaction.write_counts()
+            return Rewound(_get_session(connection, new.id, workspace_id), moved, refused)
 
     def find_last_completed(self, session_id: SessionId) -> RunId | None:
         query = select(SELECT_LAST_COMPLETED.scalar_subquery()).where(sessions.c.id == session_id)
@@ -272,9 +285,17 @@ class SessionRepository(Repository):
             found = map(session_from_row, connection.execute(query))
             return sorted(found, key=lambda each: (each.created_at, each.id))
 
-    def is_submitted(self, workspace_id: WorkspaceId, idempotency_key: str) -> bool:
+    def find_submitted_run(self, workspace_id: WorkspaceId, idempotency_key: str) -> RunId | None:
         with self._database.read() as connection:
-            return connection.scalar(select_submitted(workspace_id, idempotency_key)) is not None
+            return find_submitted_run(connection, workspace_id, idempotency_key)
+
+    def get_description(self, workspace_id: WorkspaceId, key: str) -> Description | None:
+        with self._database.read() as connection:
+            return read_description(connection, workspace_id, key)
+
+    def set_description(self, workspace_id: WorkspaceId, key: str, description: Description) -> None:
+        with self._database.write() as connection:
+            write_description(connection, workspace_id, key, description)
 
     def close_session(self, session_id: SessionId, workspace_id: WorkspaceId | None, *, by: str = "system") -> Session:
         with self._locked_session(session_id, workspace_id) as transaction:

@@ -30,6 +30,7 @@ from oah.core.model.ids import EpochId, RunId, WorkerId, WorkspaceId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import OnBusy, ReadyClass, Run, RunStatus, StopReason
 from oah.core.model.sessions.session import SessionState
+from oah.core.options import MOVED_FROM
 from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.errors import Conflict, Forbidden, InvalidRequest, LimitReached, NotFound, RequestError
 from oah.ports.store.fleet.commands import CommandKind
@@ -202,10 +203,12 @@ class SubmitBatch:
             index = first_by_key[key]
             earlier = runs.get(row.run_id)
             new = self._items[index].new
-            if earlier is None or row.request_hash != (new.request_hash or "") or earlier[1] != new.session_id:
+            run = None if earlier is None or row.request_hash != (new.request_hash or "") else run_from_row(earlier)
+            if run is None or new.session_id not in (run.session_id, run.options.get(MOVED_FROM)):
                 self._results[index] = _key_conflict(key[1])
             else:
-                accepted = self._build_accepted(run_from_row(earlier), None, replayed=True)
+                lane = self._sessions[new.session_id].lane
+                accepted = AcceptedRun(run, lane, ReadyClass(run.run_class.value), None, 0, replayed=True)
                 steer = row.run_id if row.run_id in steered else None
                 self._results[index] = replace(accepted, steer=None if steer is None else RunId(steer))
 
@@ -380,11 +383,9 @@ class SubmitBatch:
             return earlier
         return replace(earlier, replayed=True) if same else _key_conflict(item.key[1])
 
-    def _build_accepted(
-        self, run: Run, due_in: timedelta | None, *, number: int = 0, replayed: bool = False
-    ) -> AcceptedRun:
+    def _build_accepted(self, run: Run, due_in: timedelta | None, *, number: int = 0) -> AcceptedRun:
         lane = self._sessions[run.session_id].lane
-        return AcceptedRun(run, lane, ReadyClass(run.run_class.value), due_in, number, replayed)
+        return AcceptedRun(run, lane, ReadyClass(run.run_class.value), due_in, number)
 
 
 def submit_in_transaction(sql: Statements, new: NewRun, limits: SubmitLimits) -> AcceptedRun | RequestError:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import datetime
 from typing import Any
 
@@ -14,7 +14,7 @@ from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.documents import Document
 from oah.adapters.sql.db.pagination import fetch_page
-from oah.adapters.sql.db.rows import decode_object, to_datetime, to_optional_datetime
+from oah.adapters.sql.db.rows import decode_description, decode_object, to_datetime, to_optional_datetime
 from oah.adapters.sql.db.session_fields import RUN_TEMPLATE, SESSION_TEMPLATE
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
@@ -23,13 +23,15 @@ from oah.adapters.sql.schema.runs import workspaces
 from oah.core.model.fields import RUN_SHAPE, SESSION_FIELDS, SESSION_SHAPE
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.schedule import Overlap, Schedule
-from oah.core.model.stored import Shape
+from oah.core.model.stored import Shape, pick
 from oah.errors import Conflict, InvalidRequest, NotFound
 from oah.ports.store.runs.schedules import NewSchedule
 from oah.ports.store.types import Page
 
 UPDATABLE_FIELDS = frozenset({"name", "cron", "timezone", "overlap", "session_id", "template", "paused", "next_at"})
-_SESSION_SHAPE = Shape({*SESSION_FIELDS, "change"}, SESSION_SHAPE.parts)
+_KEY = "require_key"
+"""The stored name of a session key. An earlier release refuses the firing, instead of starting a new conversation."""
+_SESSION_SHAPE = Shape({*SESSION_FIELDS, "change", _KEY, "update"}, SESSION_SHAPE.parts)
 _TEMPLATE = Document(schedules.c.template, Shape({"session", "run"}, {"session": _SESSION_SHAPE, "run": RUN_SHAPE}))
 _PARTS = {"session": SESSION_TEMPLATE, "run": RUN_TEMPLATE}
 
@@ -191,6 +193,13 @@ def schedule_from_row(row: RowMapping) -> Schedule:
     )
 
 
+def list_keyed_schedules(connection: Connection, workspace_id: WorkspaceId, keys: Collection[str]) -> list[str]:
+    """Return the IDs of the schedules that name any of these session keys."""
+    rows = connection.execute(select(schedules.c.id, schedules.c.template).filter_by(workspace_id=workspace_id))
+    sessions = {row.id: decode_description(row.template).get("session") for row in rows}
+    return [name for name, fields in sessions.items() if isinstance(fields, dict) and fields.get(_KEY) in list(keys)]
+
+
 def audit_schedule(connection: Connection, schedule: Schedule, by: str, action: str, **data: Any) -> None:
     """Write an audit entry for a schedule."""
     audit_data = {"workspace_id": schedule.workspace_id, "name": schedule.name, "cron": schedule.cron, **data}
@@ -205,10 +214,16 @@ def _encode(template: Mapping[str, Any]) -> dict[str, Any]:
     stored = {**template} | {name: part.encode(template[name]) for name, part in _PARTS.items() if template.get(name)}
     if "change" in stored:
         stored["session"] = {**stored["session"], "change": stored.pop("change")}
+    if "key" in (stored.get("session") or ()):
+        stored["session"] = {_KEY if name == "key" else name: value for name, value in stored["session"].items()}
     return stored
 
 
 def _decode(stored: Mapping[str, Any]) -> dict[str, Any]:
+    if isinstance(session := stored.get("session"), dict) and _KEY in session:
+        template = _decode({**stored, "session": {name: value for name, value in session.items() if name != _KEY}})
+        template["session"] |= {"key": session[_KEY], **pick(session, ["update"])}
+        return template
     template = {name: part.decode(stored[name]) for name, part in _PARTS.items() if stored.get(name) is not None}
     if "change" in (stored.get("session") or ()):
         template["change"] = stored["session"]["change"]

@@ -15,6 +15,7 @@ from oah.adapters.sql.db.rows import to_datetime, to_optional_datetime
 from oah.adapters.sql.db.text import sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.session_settings import give_own_settings
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schedules.definitions import audit_schedule, schedule_from_row
@@ -139,6 +140,8 @@ def _start(
         return _start_change(transaction, due, FiringOutcome.SUBMITTED), None
     result = _submit_due_run(transaction, due, limits)
     if isinstance(result, RequestError):
+        if due.keyed is not None and result.code == "session_closed":
+            raise result
         return build_refused_firing(schedule, due.fire_at, result), None
     return _build_firing(schedule, due.fire_at, FiringOutcome.SUBMITTED, result), result
 
@@ -157,6 +160,8 @@ def _submit_due_run(transaction: Transaction, due: DueRun, limits: SubmitLimits)
         result = submit_in_transaction(transaction.hot, due.run, limits)
         if isinstance(result, RequestError):
             raise result
+        if due.keyed is not None and due.keyed.settings is not None:
+            give_own_settings(transaction.connection, due.keyed.settings, result.run.id)
         if due.session is not None:  # a per-run session accepts no further runs
             transitions.close_session(transaction, due.session.id)
     except Exception as error:

@@ -173,6 +173,8 @@ audit = Table(
     Column("workspace_id", Text),
     # Set when retention deletes the subject, so that an erasure still finds the entry.
     Column("conversation", Text),
+    # Set for a change of settings that has left each earlier run with the settings that it should have.
+    Column("tracks_runs", Boolean),
     Index("ix_audit_at", "at"),
     Index("ix_audit_subject", "subject"),
     Index("ix_audit_workspace_id", "workspace_id"),

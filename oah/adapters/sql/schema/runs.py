@@ -402,6 +402,8 @@ session_keys = Table(
     Column("workspace_id", Text, primary_key=True),
     Column("key", Text, primary_key=True),
     Column("session_id", Text, ForeignKey("sessions.id", ondelete="CASCADE")),
+    # The latest title and labels that requests have named. Null if a release before 0.11.0 has opened the session.
+    Column("description", Json),
     Index("ix_session_keys_session_id", "session_id"),
 )
 

@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
 from oah.api.openapi.responses import returns
-from oah.api.schemas.requests import Filter, PathId, SessionKey
+from oah.api.schemas.requests import Filter, PathId
 from oah.api.schemas.responses import format_timestamp, json_response
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
@@ -21,6 +21,7 @@ from oah.core.model.ids import SessionId
 from oah.core.model.sessions.erasure import Erasure, ErasurePlan
 from oah.core.policy.access import admission
 from oah.core.specs.base import Body
+from oah.core.specs.session import SessionKey
 from oah.errors import NotFound
 from oah.ports.store.sessions.short_ids import IdKind
 from oah.services.access import workspaces

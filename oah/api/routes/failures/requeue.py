@@ -11,6 +11,7 @@ from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
 from oah.api.dependencies.run_selection import RequeueFilterBody, select_condition, warn_of_unknown_names
+from oah.api.middleware.warnings import HEADER
 from oah.api.openapi.responses import returns
 from oah.api.routes.failures.jobs import job_document
 from oah.api.routes.work.sessions import build_fork
@@ -20,8 +21,10 @@ from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId
+from oah.core.options import SUBMIT_WARNING
 from oah.core.policy.access import admission
 from oah.core.policy.maintenance.requeue import describe_current_files
+from oah.core.policy.sessions.keys import GAINED_RIGHTS
 from oah.core.specs.base import Body
 from oah.errors import InvalidRequest
 from oah.ports.store.maintenance.jobs import Job
@@ -84,7 +87,11 @@ def requeue_run(run_id: PathId, state: ApiStateDep, caller: Caller, body: Reason
             reason=reason,
             continues=body.start == "continue",
         )
-    return json_response({**receipt_document(accepted), "files": files}, 202)
+    response = json_response({**receipt_document(accepted), "files": files}, 202)
+    warning = accepted.run.options.get(SUBMIT_WARNING)
+    if isinstance(warning, str) and warning.startswith(GAINED_RIGHTS):
+        response.raw_headers.append((HEADER, warning.encode()))
+    return response
 
 
 @router.post("/runs/{run_id}/dismiss", **returns(documents.Run), **needs_scope(Scope.OPERATE))

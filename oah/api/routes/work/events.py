@@ -99,6 +99,7 @@ async def _open_stream(
     with ExitStack() as reservation:
         reservation.enter_context(state.streams.reserve_stream(None if caller.fence is None else caller.actor))
         target = await run_in_threadpool(_resolve_subject, state, caller, session_id, run_id)
+        after = await run_in_threadpool(events.translate_position, store.events, target, after) if after else after
         if after is not None and await run_in_threadpool(events.is_exhausted, store.events, target, after=after):
             return Response(status_code=NO_CONTENT)
         interval = state.context.keep_alive if keep_alive is None else timedelta(seconds=keep_alive)

@@ -25,7 +25,6 @@ from oah.api.schemas.requests import (
     Limit,
     PathId,
     RunChanges,
-    SessionKey,
     split_names,
 )
 from oah.api.schemas.responses import (
@@ -48,6 +47,7 @@ from oah.core.model.runs.run import RecoveryState, Run, RunClass, RunStatus
 from oah.core.policy.access import admission
 from oah.core.policy.access.allowance import HeldRequest
 from oah.core.policy.runs.children import resolve_parent
+from oah.core.specs.session import SessionKey
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.store.protocol import CancelReply
 from oah.services.monitoring import wait_reasons as explain

@@ -31,14 +31,16 @@ _CHANGE = "Name of a change to run. The name of the session's repository is then
 
 
 class ScheduleBody(Body):
-    """A schedule to create. Set either `session_id` to reuse one session, or `session` to create one per run."""
+    """A schedule to create. Set either `session_id` to reuse one session, or `session` for a new or a keyed one."""
 
     name: str = Field(description="Unique name.")
     cron: str = Field(max_length=200, description="Five cron fields, or six with seconds first.")
     timezone: str = Field(default="UTC", max_length=100, description="IANA time zone.")
     overlap: Overlap = Field(default=Overlap.SKIP, description="Action if the previous run is unfinished.")
     session_id: str | None = Field(default=None, description="Existing session to submit to.")
-    session: ScheduledSession | None = Field(default=None, description="Template for a new session per run.")
+    session: ScheduledSession | None = Field(
+        default=None, description="Template for a new session per run, or a key with its settings."
+    )
     change: str | None = Field(default=None, description=_CHANGE)
     run: ScheduledRun = Field(description="Template for each run.")
     workspace: str | None = Field(default=None, description="Workspace name or ID. Defaults to the key's workspace.")
@@ -53,7 +55,9 @@ class ScheduleChanges(Body):
     timezone: str = Field(default="UTC", max_length=100, description="IANA time zone.")
     overlap: Overlap = Field(default=Overlap.SKIP, description="Action if the previous run is unfinished.")
     session_id: str | None = Field(default=None, description="Existing session to submit to.")
-    session: ScheduledSession | None = Field(default=None, description="Template for a new session per run.")
+    session: ScheduledSession | None = Field(
+        default=None, description="Template for a new session per run, or a key with its settings."
+    )
     change: str | None = Field(default=None, description=_CHANGE)
     run: ScheduledRun | None = Field(default=None, description="Template for each run.")
     paused: bool = Field(default=False, description="Whether the schedule is paused.")

@@ -14,7 +14,7 @@ from oah.api.dependencies.list_filters import ListFilterDep
 from oah.api.dependencies.run_scope import get_run_lineage, get_visible_session
 from oah.api.middleware.warnings import HEADER, warn_if_unknown
 from oah.api.openapi.responses import returns, returns_page
-from oah.api.schemas.requests import Cursor, Filter, ForkBody, Limit, PathId, SessionBody, SessionChanges, SessionKey
+from oah.api.schemas.requests import Cursor, Filter, ForkBody, Limit, PathId, SessionBody, SessionChanges
 from oah.api.schemas.responses import json_response, offset_page, page_response, run_document, session_document
 from oah.api.schemas.tasks import task_document
 from oah.api.state import ApiState, ApiStateDep
@@ -23,7 +23,7 @@ from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.options import APPROVALS_WITHDRAWN
-from oah.core.policy.sessions.history import find_rewind_target
+from oah.core.specs.session import SessionKey
 from oah.ports.store.types import KeyOutcome, SessionOverview
 from oah.services.access import workspaces
 from oah.services.changes.table import read_sessions
@@ -88,7 +88,7 @@ def fork_session(
     """Create a session with this session's settings, and its conversation and files as they were after a run.
 
     Returns 409 if the session has its own `cwd`, or if the run has no snapshot. With `rewind`, the fork takes over the
-    session's key, which needs a session without unfinished runs.
+    session's key, its schedules and its runs that have not started. An active run prevents that.
     """
     context = api_state.context
     fork = build_fork(api_state)
@@ -96,20 +96,23 @@ def fork_session(
     source = get_visible_session(api_state, caller, session_id)
     sessions.require_pool(context.store.access, source.lane.pool, source.workspace_id)
     if body is not None and body.rewind:
-        session, replayed = RewindSession(fork)(source, run_id, key, by=caller.actor)
-        if not replayed:
-            sessions.close_warm_agent(context.store.commands, context.broker, source.id, by=caller.actor)
-        return _carry_uploads(api_state, source, session, find_rewind_target(session), replayed=replayed)
+        rewind = RewindSession(
+            store=context.store, broker=context.broker, epoch=api_state.epoch, fork=fork, files=context.files
+        )
+        rewound, replayed = rewind(source, run_id, key, by=caller.actor)
+        return _fork_response(api_state, source, rewound.session, rewound.missing_uploads, replayed=replayed)
     name = None if body is None else body.snapshot
     session, replayed = fork(source, run_id, key, by=caller.actor, name=name)
     if run_id is not None or name is not None:
         return _created_response(api_state, session, replayed=replayed)
     latest = context.store.sessions.get_overviews([source.id])[source.id].last_run_id
-    return _carry_uploads(api_state, source, session, latest, replayed=replayed)
+    failed = context.files.carry_uploads(source, session, latest)
+    return _fork_response(api_state, source, session, failed, replayed=replayed)
 
 
-def _carry_uploads(state: ApiState, source: Session, fork: Session, since: RunId | None, *, replayed: bool) -> Response:
-    failed = state.context.files.carry_uploads(source, fork, since)
+def _fork_response(
+    state: ApiState, source: Session, fork: Session, failed: Sequence[str], *, replayed: bool
+) -> Response:
     response = _created_response(state, fork, replayed=replayed)
     if failed:
         names = ", ".join(map(ascii, failed[:10]))

@@ -54,6 +54,7 @@ def schedule() -> None:
 @click.argument("cron")
 @click.argument("text", metavar="INPUT")
 @click.option("--session", "session_id", metavar="SESSION", help="Submit every run to this session.")
+@click.option("--session-key", "key", help="Submit every run to this key's conversation, with the settings given here.")
 @click.option("--timezone", "-z", type=TIMEZONE, help="Time zone, such as Europe/Berlin. Default: UTC.")
 @click.option("--overlap", type=_OVERLAPS, help="Action if the previous run has not finished. Default: skip.")
 @_change_option
@@ -72,6 +73,7 @@ def create(
     text: str,
     *,
     session_id: str | None,
+    key: str | None,
     session_spec: Spec,
     run_spec: Spec,
     paused: bool,
@@ -81,12 +83,15 @@ def create(
     """Create a schedule that submits INPUT at CRON times.
 
     Pass - as INPUT to read standard input. CRON has five fields, as in "*/5 9-17 * * MON-FRI", or six with seconds
-    first. @hourly, @daily, @weekly and @monthly are also accepted. Without --session, each run gets a new session.
+    first. @hourly, @daily, @weekly and @monthly are also accepted. Without --session or --session-key, each run gets a
+    new session.
     """
     if session_id is not None:
+        if key is not None:
+            raise click.UsageError("--session-key cannot be combined with --session")
         reject_session_options()
     run = {"input": read_text(text), **run_spec}
-    session = session_spec if session_id is None else None
+    session = session_spec | omit_unset(key=key) if session_id is None else None
     created = connection.client.create_schedule(
         name, cron, run=run, session_id=session_id, session=session, paused=paused or None, **omit_unset(**options)
     )
@@ -238,6 +243,8 @@ def preview(connection: Connection, /, cron: str, *, timezone: str | None, count
 
 
 def _describe_new_sessions(item: documents.Schedule) -> str:
+    if key := (item.get("session") or {}).get("key"):
+        return f"key {key}"
     return f"change {item['change']}" if item.get("change") else f"new {(item.get('session') or {}).get('agent', '')}"
 
 

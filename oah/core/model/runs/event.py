@@ -30,6 +30,8 @@ class EventType(StrEnum):
     """The run lost its worker and was queued again."""
     RUN_RELEASED = "run.released"
     """The worker returned the run to the queue, for example during a drain."""
+    RUN_MOVED = "run.moved"
+    """A rewind moved the queued run to another session. The run's stream continues with that session's numbers."""
     RUN_COMPLETED = "run.completed"
     """The run succeeded."""
     RUN_FAILED = "run.failed"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 from typing import Any
@@ -117,3 +117,11 @@ class Session:
 def secret_names(session: Session) -> set[str]:
     """Return the names of the secrets that the session's environment refers to."""
     return {value["secret"] for value in session.env.values() if not isinstance(value, str)}
+
+
+@dataclass(frozen=True, slots=True)
+class Description:
+    """The latest title and labels that a key's requests have named. A person may have edited the session's own."""
+
+    title: str | None
+    labels: Mapping[str, str]

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Literal, get_args
 
 from oah.core.model.fields import SETTINGS
 from oah.core.model.runs.run import RunError
-from oah.core.model.sessions.session import Session
+from oah.core.model.sessions.session import Description, Session
+from oah.core.model.stored import pick
 from oah.core.options import Permissions
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.isolation import hosts
 from oah.core.policy.sessions.defaults import is_for_other_agent
-from oah.core.policy.sessions.settings import find_level
+from oah.core.policy.sessions.settings import apply_columns, describe_for_audit, find_level, read_settings
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict
 
 _LEVELS = get_args(Permissions)
+GAINED_RIGHTS = "the requeued run may have more rights than it had"
 _REJECTIONS = ("provider_error", "provider_context_too_long")
 """The errors that a prompt in the conversation can cause again in each later run."""
 
@@ -43,10 +45,51 @@ def require_same_fixed_fields(spec: SessionSpec, session: Session) -> None:
         )
 
 
-def find_descriptive_changes(spec: SessionSpec, session: Session) -> dict[str, object]:
-    """Return the changes that give a session the title and the labels that an update names. Its other labels stay."""
-    wanted = {"title": spec.title or session.title, "labels": {**session.labels, **spec.labels}}
+def find_descriptive_changes(spec: SessionSpec, session: Session, previous: Description | None) -> dict[str, object]:
+    """Return the changes for the title and the labels of an update that differ from the `previous` requests' values.
+
+    A repeated value therefore keeps a person's edit. If the previous values are unknown, only missing ones are set.
+    """
+    previous = previous or Description(session.title and spec.title, {**pick(spec.labels, session.labels)})
+    title = spec.title if spec.title and spec.title != previous.title else session.title
+    labels = {name: value for name, value in spec.labels.items() if value != previous.labels.get(name)}
+    wanted = {"title": title, "labels": {**session.labels, **labels}}
     return {name: value for name, value in wanted.items() if value != getattr(session, name)}
+
+
+def merge_description(spec: SessionSpec, previous: Description | None) -> Description:
+    """Return the latest title and labels that this update or an earlier request has named."""
+    previous = previous or Description(None, {})
+    return Description(spec.title or previous.title, {**previous.labels, **spec.labels})
+
+
+def explain_gained_rights(changes: Sequence[Mapping[str, Any]], session: Session) -> str | None:
+    """Return the warning for a requeued run, given the audited changes since its start and its present settings.
+
+    The audit log has no values of variables and servers. They count if they were changed at all and are still others.
+    """
+    earliest = {name: each[name] for each in reversed(changes) for name in EXCESS_RIGHTS if name in each}
+    present = read_settings(session)
+    names = [
+        name
+        for name, change in sorted(earliest.items())
+        if isinstance(change, dict) and _may_have_gained(name, change, describe_for_audit(name, present[name]))
+    ]
+    if not names:
+        return None
+    return (
+        f"{GAINED_RIGHTS}, because a release before 0.10.0 did not keep its {', '.join(names)}; "
+        "cancel it and submit it again with its own settings"
+    )
+
+
+def _may_have_gained(name: str, change: Mapping[str, Any], present: Any) -> bool:
+    had = change.get("from")
+    if name == "permissions" and had in (None, *_LEVELS) and had != present:  # An agent's default is `ask` or `edit`.
+        return _LEVELS.index(present or "edit") > _LEVELS.index(had or "ask")
+    if name in ("env", "mcp_servers"):
+        return bool(present) and (had == change.get("to") or not set(present) <= set(had or ()))
+    return had is not None and had != present
 
 
 def choose_level(
@@ -65,6 +108,14 @@ def choose_level(
         levels.append(defaults["permissions"])
     builtin = _LEVELS.index(rules.default_permissions.get(agent, "all"))
     return min((each for each in levels if each and _LEVELS.index(each) < builtin), key=_LEVELS.index, default=None)
+
+
+def limit_default_level(spec: SessionSpec, settings: Session, session: Session, rules: AdmissionRules) -> Session:
+    """Return a schedule's `settings`, with the session's level if the schedule names none and the default is higher."""
+    own = find_level(session, rules)
+    if spec.permissions is not None or _LEVELS.index(find_level(settings, rules)) <= _LEVELS.index(own):
+        return settings
+    return apply_columns(settings, {"options": {"permissions": own}})
 
 
 def explain_excess_rights(spec: SessionSpec, session: Session, rules: AdmissionRules) -> str | None:

@@ -67,13 +67,24 @@ class DueSchedule:
     previous: RunId | None
 
 
+@dataclass(frozen=True, slots=True)
+class KeyedTarget:
+    """The session that has a schedule's key. `settings` is that session with the run's own settings, if it has any."""
+
+    settings: Session | None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DueRun:
-    """The run to submit for a fire time. `session` is a single-use session to create, or None if it already exists."""
+    """The run to submit for a fire time. `session` is a single-use session to create, or None if it already exists.
+
+    `keyed` is set if the schedule names a session key.
+    """
 
     fire_at: datetime
     run: NewRun
     session: Session | None
+    keyed: KeyedTarget | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -172,7 +183,7 @@ class FiringStore(Protocol):
 
         Returns None and writes nothing if the schedule was fired or changed since it was read. A rejected run is
         recorded in its firing and leaves no session. A fire time never gets a second run. Only the newest `keep`
-        firings are retained.
+        firings are retained. Raises Conflict `session_closed`, and writes nothing, if a key has left the run's session.
         """
         ...
 
