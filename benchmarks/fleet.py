@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 import statistics
 import time
@@ -25,6 +26,8 @@ from oah.core.documents import ListedRun
 AGENT = "streaming"
 SCRIPT = Path(__file__).with_name("fleet_agent.sh")
 RUNS_PER_VIEWER = 10
+_SETTLING_SECONDS = 2
+"""A run's program starts after the run, and ends before it."""
 _ENDLESS = "86400"
 _SENT_AT = re.compile(r"^\d+\.\d+", re.MULTILINE)
 _SQL_BYTES = "SELECT pg_database_size(current_database()), pg_current_wal_lsn() - '0/0'"
@@ -98,13 +101,16 @@ def _measure_load(
         wait_until(lambda: not env.query("SELECT sum(queued) FROM workspace_counters")[0][0], interval=1)
         connections = env.query(_CONNECTIONS)[0][0], env.client.info("clients")["connected_clients"]
         deployment.drain()
-        delays = statistics.quantiles([delay for viewer in viewers for delay in viewer.result()], n=100)
+        lines = [line for viewer in viewers for line in viewer.result()]
     cpu = {name: (used - cpu_before[name]) / count * 1e3 for name, used in _cpu_seconds(components).items()}
     stored, logged = (
         int(now - then) / count / 1e3 for now, then in zip(env.query(_SQL_BYTES)[0], bytes_before, strict=True)
     )
     runs = deployment.client.runs(limit=count)
     starts = [timestamp(run["started_at"]) for run in runs]
+    first_end = min(timestamp(run["ended_at"]) for run in runs)
+    steady = [delay for sent, delay in lines if max(starts) + _SETTLING_SECONDS < sent < first_end - _SETTLING_SECONDS]
+    delays = statistics.quantiles([delay for _, delay in lines], n=100)
     return {
         "Most runs at once": _peak_concurrency(runs),
         "First to last start, s": max(starts) - min(starts),
@@ -119,6 +125,9 @@ def _measure_load(
         "SQL write-ahead log per run, kB": logged,
         "Text from agent to viewer, median ms": delays[49] * 1e3,
         "Text from agent to viewer, p99 ms": delays[98] * 1e3,
+        "The same between the starts and the ends": statistics.quantiles(steady, n=100)[98] * 1e3
+        if steady[1:]
+        else math.nan,
     }
 
 
@@ -126,13 +135,13 @@ def _cpu_seconds(components: dict[str, list[int]]) -> dict[str, float]:
     return {name: cpu_seconds(pids) for name, pids in components.items()}
 
 
-def _watch(url: str, key: Path, run_id: str) -> list[float]:
-    """Follow a run with a connection of its own, and return the delay of each line in seconds."""
-    delays: list[float] = []
+def _watch(url: str, key: Path, run_id: str) -> list[tuple[float, float]]:
+    """Follow a run with a connection of its own, and return the time and the delay of each line in seconds."""
+    delays: list[tuple[float, float]] = []
     with Client(url, key) as viewer:
         for event in viewer.stream(run_id, timeout=TIMEOUT_SECONDS):
             if event.type == "run.output":
-                delays += [time.time() - float(sent) for sent in _SENT_AT.findall(event.data["text"])]
+                delays += [(sent, time.time() - sent) for sent in map(float, _SENT_AT.findall(event.data["text"]))]
     return delays
 
 

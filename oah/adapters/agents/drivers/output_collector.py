@@ -60,6 +60,12 @@ class OutputCollector:
     def flush(self) -> None:
         """Do nothing. pexpect requires this method."""
 
+    def limit_wait(self, seconds: float) -> float:
+        """Shorten a wait for the program, so that it ends when queued progress text is due."""
+        if not any(self._pending_progress):
+            return seconds
+        return min(seconds, max(self._published_at + PROGRESS_SECONDS - time.monotonic(), 0.0))
+
     def tick(self) -> None:
         """Publish queued progress text if the interval has elapsed."""
         if self._pending_progress and time.monotonic() - self._published_at >= PROGRESS_SECONDS:
@@ -68,8 +74,8 @@ class OutputCollector:
     def publish_progress(self, *, final: bool = False) -> None:
         """Publish queued progress text now."""
         text, self._pending_progress = self._progress.feed_text("".join(self._pending_progress), final=final), []
-        self._published_at = time.monotonic()
         if text:
+            self._published_at = time.monotonic()
             self._on_output(text)
 
     def finish(self) -> CollectedOutput:
