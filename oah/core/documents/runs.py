@@ -40,6 +40,7 @@ class AskedQuestion(TypedDict):
     free: Annotated[bool, "Whether free text is accepted."]
     edits: NotRequired[Annotated[list[dict[str, str]], "The `path`, `old` and `new` text of each change, if known."]]
     multiple: NotRequired[Annotated[bool, "Present if several choices may be given, separated by commas."]]
+    takes_reason: NotRequired[Annotated[bool, "Present if the agent gets a refusal's reason before it continues."]]
     incomplete: NotRequired[Annotated[bool, "Present if `text` may lack part of the request."]]
     deadline: Annotated[Timestamp | None, "When the wait times out."]
 

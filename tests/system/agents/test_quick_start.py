@@ -188,6 +188,7 @@ def test_conversation_moves_between_the_terminal_and_the_console(laptop, model, 
         eventually(lambda: "private_main" not in str(laptop.processes()), within=200, every=0.5)
         with up.client as client:
             [session] = client.sessions(state="closed")
+            assert [each["status"] for each in client.runs(session=session["id"])] == ["completed"] * 2
             client.update_session(client.reopen_session(session["id"])["id"], model="other-model")
             run = client.submit(session["id"], "console-prompt")
             eventually(lambda: client.run(run["id"])["status"] != "queued", within=200, every=0.2)

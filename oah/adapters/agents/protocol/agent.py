@@ -42,6 +42,7 @@ from oah.core.dialogue.turn_log import REFUSAL_WARNING, TurnLog
 from oah.core.dialogue.user_configuration import OWN_MODE, add_beneath
 from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.question import DialogKind
 from oah.core.model.runs.result_source import ResultSource
 from oah.core.model.runs.step import StepOutcome
 from oah.core.model.storage.checkpoint import TurnProgress
@@ -344,12 +345,16 @@ class ProtocolAgent(CodingAgent):
             self._checkpoint.set_answered(answered=True, attempt=request.attempt)
         request.progressed(progress)
 
+    @property
+    def _takes_reason(self) -> bool:
+        """Whether the protocol has a field for the reason of a refusal."""
+        return self._rules.protocol == "stream-json"
+
     def resume(self, request: TurnRequest, answer: str | None, control: TurnControl) -> TurnResult:
         if self._turn is None:
             return super().resume(request, answer, control)
         if answer is not None:
-            takes_reason = self._rules.protocol == "stream-json"  # The other protocols have no field for it.
-            self._turn.answer(answer, reason=request.take_refusal_reason() if takes_reason else None)
+            self._turn.answer(answer, reason=request.take_refusal_reason() if self._takes_reason else None)
         return self._drive(self._turn, self.create_monitor(self.started_process, request, control), control)
 
     def identify_only_call(self) -> str | None:
@@ -367,7 +372,8 @@ class ProtocolAgent(CodingAgent):
         self.steering.begin()
         try:
             if (question := turn.run(monitor, control)) is not None:
-                return TurnResult(status=TurnStatus.WAITING, question=question)
+                takes_reason = self._takes_reason and question.kind is DialogKind.PERMISSION
+                return TurnResult(status=TurnStatus.WAITING, question=replace(question, takes_reason=takes_reason))
         except AgentError as error:
             monitor.kill()
             fault = error.code, error.message

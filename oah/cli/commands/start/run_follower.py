@@ -60,7 +60,7 @@ class RunFollower:
         """`shared` means that other commands can reach the server to answer a question.
 
         `local` means that the agent works on this machine's files. A terminal shows paths relative to the session's
-        `cwd`, or else to its directory in `work_dir`. With `keeps_run`, a refusal's reason reaches the same run.
+        `cwd`, or else to its directory in `work_dir`. With `keeps_run`, no refusal cancels the run.
         """
         self._keeps_run = keeps_run
         self._root_run_id = run_id
@@ -133,11 +133,7 @@ class RunFollower:
             while True:
                 answer = self._answers.read_answer(lambda: self._open_question() == question, approves=approves)
                 answer = choices[answer].key if answer in choices else answer
-                if (
-                    answer is None
-                    or self._refuse(parsed.read_refusal(answer), question["number"])
-                    or self._send(answer, question)
-                ):
+                if answer is None or self._refuse(parsed, answer, question["number"]) or self._send(answer, question):
                     return
         except (EOFError, OSError):
             if self._shared:
@@ -183,13 +179,14 @@ class RunFollower:
             lines.append("  or: no, WHAT TO DO INSTEAD")
         self._print_line("\n".join(lines))
 
-    def _refuse(self, reason: str | None, number: int | None) -> bool:
-        """Pass on the user's reason for refusing a request, and return whether there is a reason.
+    def _refuse(self, question: Question, answer: str, number: int | None) -> bool:
+        """Pass on the user's reason for refusing a request, and return whether the answer has a reason.
 
-        The run is cancelled so that the reason can be its successor's prompt, because a plain refusal would let the
-        agent continue without it. With `keeps_run`, the reason goes to the same run instead.
+        The reason goes to the same run. If the program would first continue without it, the run is cancelled instead,
+        and the reason becomes the next run's prompt, unless `keeps_run` is set.
         """
-        if reason is not None and self._keeps_run:
+        reason = question.read_refusal(answer)
+        if reason is not None and (question.takes_reason or self._keeps_run):
             with contextlib.suppress(Conflict):  # The question was answered elsewhere.
                 self._client.send_input(self.run_id, "no", question=number, reason=reason)
         elif reason is not None:

@@ -56,6 +56,7 @@ class Question:
         edits: The `path`, `old` and `new` text of each file change to approve. Rules do not see them.
         multiple: Whether an answer may list several choices, separated by commas. Such a question is also `free`.
         commands: The exact shell commands that the question may be about, if known. They are not stored.
+        takes_reason: Whether the program gets the reason for a refusal together with that refusal.
     """
 
     name: str
@@ -67,6 +68,7 @@ class Question:
     multiple: bool = False
     edits: tuple[Mapping[str, str], ...] = ()
     commands: tuple[str, ...] = field(default=(), compare=False)
+    takes_reason: bool = field(default=False, compare=False)
 
     def match_choice(self, answer: str) -> Choice | None:
         """Match an answer to a choice by key, then label, then unique label prefix, ignoring case.
@@ -152,6 +154,7 @@ class Question:
             "free": self.free,
             **({"edits": list(self.edits)} if self.edits else {}),
             **({"multiple": True} if self.multiple else {}),
+            **({"takes_reason": True} if self.takes_reason else {}),
             **({} if self.whole else {"incomplete": True}),
         }
 
@@ -168,4 +171,5 @@ def question_from_dict(document: Mapping[str, Any]) -> Question:
         whole=not document.get("incomplete"),
         edits=tuple(document.get("edits") or ()),
         multiple=bool(document.get("multiple")),
+        takes_reason=bool(document.get("takes_reason")),
     )
