@@ -49,10 +49,17 @@ class SessionArguments(SessionOptions, total=False):
     wake: str | None
 
 
+class NamedFile(TypedDict):
+    """An attachment whose content is bytes or a local file, under a name of your choice."""
+
+    name: str
+    data: bytes | Path
+
+
 class RunArguments(RunFields, total=False):
     """The further run fields of `Client.submit`."""
 
-    attachments: Sequence[Attachment | Path | bytes]
+    attachments: Sequence[Attachment | NamedFile | Path | bytes]
 
 
 class ExecuteOptions(SessionArguments, RunArguments, total=False):

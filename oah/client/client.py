@@ -27,7 +27,7 @@ import httpx
 from oah.client.access import AccessCalls
 from oah.client.agent_messages import AgentMessageCalls
 from oah.client.arguments import ExecuteOptions, OnBusy, RunArguments, RunFilters
-from oah.client.attachments import FileCalls, encode_attachments
+from oah.client.attachments import AttachmentEncoder, FileCalls
 from oah.client.base import format_timestamp, omit_none, quote_id, reject_unknown, to_seconds
 from oah.client.bus import BusCalls
 from oah.client.callbacks import Callbacks, OnQuestion, OnRestart, OnText
@@ -62,7 +62,7 @@ _LONG_POLL_SECONDS = 1.0
 """A run that finishes within this time costs `wait` one request and no event stream."""
 
 
-class SubmitItem(RunOptions, total=False):
+class SubmitItem(RunArguments, total=False):
     """One run for `Client.submit_many`.
 
     `session_id` and `input` are required. An idempotency key is generated if omitted. An item also takes the further
@@ -201,7 +201,8 @@ class Client(
             command: Allow an agent command such as `/compact`. Otherwise such input is sent as plain text.
             metadata: JSON data to store with the run.
             idempotency_key: Key that makes repeated requests return the first result. Generated if omitted.
-            **options: Further run fields, named as in the HTTP API. `attachments` also takes `Path` and `bytes`.
+            **options: Further run fields, named as in the HTTP API. `attachments` also takes a `Path`, `bytes`
+                or `{"name": NAME, "data": BYTES}`. With an attachment, `input` may be empty.
 
         Returns:
             The run's `id`, `session_id`, `status` and `position`, and whether the request was `replayed`.
@@ -232,7 +233,7 @@ class Client(
             command=command or None,
             metadata=metadata,
             **fields,
-            **encode_attachments(self, session_id, options),
+            **AttachmentEncoder(self).encode(session_id, options, idempotency_key),
         )
         headers = {"idempotency-key": idempotency_key or new_idempotency_key()}
         if isinstance(session_id, KeyedSession):
@@ -397,7 +398,8 @@ class Client(
         Raises:
             PayloadTooLarge: If the batch is too large.
         """
-        body = {"items": [_encode_submit_item(item) for item in items]}
+        attachments = AttachmentEncoder(self)
+        body = {"items": [_encode_submit_item(item, attachments) for item in items]}
         results: list[documents.BatchEntry] = self._api.json("POST", "/v1/runs:batch", body=body)["items"]
         return results
 
@@ -719,8 +721,8 @@ def _compute_deadline(timeout: timedelta | float | None) -> float | None:
     return compute_deadline(to_seconds(timeout))
 
 
-def _encode_submit_item(item: SubmitItem) -> Json:
-    fields = with_ids(item)
+def _encode_submit_item(item: SubmitItem, attachments: AttachmentEncoder) -> Json:
+    fields = with_ids(attachments.encode(item.get("session_id", ""), item, item.get("idempotency_key")))
     if "input" in fields:
         fields["input"] = read_text(fields["input"])
     if "run_class" in fields:

@@ -110,7 +110,10 @@ def _activity(session: Session, overview: SessionOverview) -> Literal["working",
 
 
 def session_document(
-    session: Session, overview: SessionOverview, provider: documents.SessionProvider | None
+    session: Session,
+    overview: SessionOverview,
+    provider: documents.SessionProvider | None,
+    conversation: documents.ConversationSummary | None = None,
 ) -> documents.Session:
     """Serialize a session. Environment values are omitted because they may be secrets."""
     return {
@@ -139,6 +142,7 @@ def session_document(
         "session_ref": session.session_ref,
         "home": None if session.home is None else {"mode": session.home.mode, "host": session.home.host or None},
         "first_prompt": overview.first_prompt,
+        "conversation": conversation,
         "activity": _activity(session, overview),
         "active_run_id": overview.active_run_id,
         "last_run": _last_run_document(overview),

@@ -147,6 +147,7 @@ from oah.core.documents.runs import (
 from oah.core.documents.scalars import RunStatus, Timestamp
 from oah.core.documents.sessions import (
     ApiKey,
+    ConversationSummary,
     Erasure,
     Hold,
     Home,
@@ -167,6 +168,7 @@ from oah.core.documents.system import FieldError, Health, Problem, Readiness
 from oah.core.options import Attachment, McpServer, PublishOptions, RepositoryOptions
 
 __all__ = [
+    "ConversationSummary",
     "Erasure",
     "Child",
     "McpResponse",

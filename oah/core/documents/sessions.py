@@ -54,6 +54,13 @@ class SessionProvider(TypedDict):
     origin: Annotated[str | None, "Its scheme, host and port, if they are known."]
 
 
+class ConversationSummary(TypedDict):
+    """All sessions that have had one key."""
+
+    first_prompt: Annotated[str | None, "The first 200 characters of the first session's oldest input."]
+    usage: Annotated[Usage, "Total usage of the sessions."]
+
+
 class Session(SessionOptions):
     """A conversation with one agent. Its runs execute one at a time."""
 
@@ -80,6 +87,7 @@ class Session(SessionOptions):
     holds: Annotated[list[Hold], "Reasons why no run starts."]
     session_ref: Annotated[str | None, "The agent program's own conversation ID."]
     forked_from: Annotated[str | None, "Session whose snapshot this one started from."]
+    conversation: Annotated[ConversationSummary | None, "The whole conversation, if the session came from a rewind."]
     first_prompt: Annotated[str | None, "The first 200 characters of the oldest run's input."]
     activity: Annotated[Literal["working", "waiting", "queued", "idle"], "What the session is doing."]
     active_run_id: Annotated[str | None, "The run that is working or waiting."]

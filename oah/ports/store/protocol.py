@@ -399,6 +399,7 @@ class SessionStore(Protocol):
         state: SessionState | None = None,
         key: str | None = None,
         file_warnings: bool = False,
+        latest: bool = False,
         matching: ListFilter | None = None,
         cursor: str | None = None,
         limit: int = 100,

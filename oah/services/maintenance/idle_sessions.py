@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import io
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -57,7 +57,7 @@ class IdleSessionCloser:
         *,
         workspace_id: WorkspaceId | None = None,
         discard_work: bool = False,
-        discard_files: bool = False,
+        discard_files: Callable[[IdleSession], bool] = lambda _: False,
         dry_run: bool = False,
         list_all: bool = True,
     ) -> Iterator[tuple[IdleSession, KeepReason | None]]:
@@ -65,12 +65,12 @@ class IdleSessionCloser:
 
         A session's files are examined once, until it changes. A dry run also records those verdicts. Without
         `list_all`, the sessions that an earlier verdict keeps open are left out. Pull requests are queried on every
-        pass. `discard_files` is `discard_work` for the sessions without a repository, a worktree or their own `cwd`.
+        pass. `discard_files` chooses `discard_work` for single sessions without a repository, a worktree or a `cwd`.
         """
         for idle in self.sessions.find_idle(age, workspace_id, with_kept=list_all or discard_work):
             reason = find_use(idle)
             if reason is not KeepReason.BUSY and not (
-                discard_work or (discard_files and has_plain_files(idle.session))
+                discard_work or (discard_files(idle) and has_plain_files(idle.session))
             ):
                 verdict = idle.verdict or self._examine(idle)  # Also for a paused session, to spare the next pass.
                 reason = reason or verdict.work

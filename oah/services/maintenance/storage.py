@@ -165,7 +165,7 @@ class SessionStorage:
     def _close_idle(self, limits: Mapping[WorkspaceId, timedelta], *, dry_run: bool) -> Iterator[int]:
         closed: set[str] = set()  # A dry run can meet a session under both rules.
         close = partial(self.idle_sessions.close, dry_run=dry_run)
-        passes = [close(age, workspace_id=each, discard_files=True) for each, age in limits.items()]
+        passes = [close(age, workspace_id=each, discard_files=lambda _: True) for each, age in limits.items()]
         passes += [] if self.idle_limit is None else [close(self.idle_limit, list_all=False)]
         for idle, reason in chain(*passes):
             yield int(reason is None and idle.session.id not in closed)

@@ -63,7 +63,9 @@ def prepare(
     if retry:
         parse_retry_options(retry)
     admission.validate_options(options, rules)
-    text = admission.validate_run_input(spec.input, rules)
+    text = admission.validate_text(
+        spec.input, field_name="input", limit=rules.input_bytes, empty=bool(spec.attachments)
+    )
     if spec.output_schema is not None and not is_plain(spec.output_schema):
         rules.check_schema(spec.output_schema, workspace_id)
     now = clock.now()

@@ -38,6 +38,9 @@ log = logging.getLogger(__name__)
 _PROCESS_FAULTS = ("host_lost", "agent_unkillable")
 _MAX_DECLINED = 50
 
+_ONLY_FILES = "(This message has attachments and no text.)"
+"""Programs and providers reject an empty prompt."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TurnRunner:
@@ -76,7 +79,7 @@ class TurnRunner:
             TurnRequest,
             run_id=run.id,
             attempt=run.attempt,
-            input=turn.text,
+            input=_ONLY_FILES if "attachments" in options and not turn.text.strip() else turn.text,
             timeout=control.budget.until_timeout(),
             deadline_in=control.budget.until_deadline(),
             idle=run.idle_timeout,

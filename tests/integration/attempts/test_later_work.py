@@ -14,9 +14,10 @@ from oah.adapters.sql.sqlite import connections
 from oah.bootstrap.schedules import build_scheduler
 from oah.cli.main import oah
 from oah.client import KeyedSession
+from oah.core.model.providers.usage import Usage
 from oah.errors import Conflict, InvalidRequest
 from tests.support import eventually
-from tests.support.agents.scripted_agent import failure
+from tests.support.agents.scripted_agent import failure, reply
 from tests.support.harnesses.attempts import AGENT
 from tests.support.harnesses.store_driver import RawDatabase
 
@@ -182,3 +183,19 @@ def test_keyed_schedule_without_a_level_gets_no_more_than_its_session(site):
         site.client.update_schedule("daily", session={"key": KEY, "agent": "shell"})
     with pytest.raises(InvalidRequest, match="key is missing"):
         site.client.update_schedule("daily", session={"agent": AGENT, "update": True})
+
+
+def test_list_can_have_one_row_for_a_conversation(site):
+    site.agent.will(reply(usage=Usage(input_tokens=5)), failure("provider_error"), reply(usage=Usage(input_tokens=2)))
+    site.result(send(site, "first"))
+    new = site.client.fork_session(site.result(send(site, "rejected"))["session_id"], rewind=True)["id"]
+    site.result(send(site, "later"))
+    other = site.client.create_session(AGENT)["id"]
+    rows = site.client._list("/v1/sessions", {"latest": True})
+    assert [each["id"] for each in rows] == [other, new]
+    summary = rows[1]["conversation"]
+    assert (summary["first_prompt"], summary["usage"]["input_tokens"], rows[1]["usage"]["input_tokens"]) == (
+        "first",
+        7,
+        2,
+    )

@@ -1,16 +1,19 @@
 """A key's conversation takes new settings between runs, and can return to an earlier run."""
 
+import json
 import warnings
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from oah.bootstrap.maintenance.storage_limits import open_session_storage
+from oah.cli.main import oah
 from oah.client import ApiWarning, KeyedSession
 from oah.core.policy.maintenance.retention import RetentionKind
-from oah.errors import Conflict
+from oah.errors import Conflict, InvalidRequest
 from tests.support.agents.scripted_agent import failure, hold, reply
 from tests.support.harnesses.attempts import AGENT
 from tests.support.harnesses.retention import age
@@ -162,13 +165,17 @@ def test_workspace_lets_idle_sessions_with_files_expire(site):
     site.worker.await_empty()
     driver = StoreDriver(site.store, site.database_url)
     age(driver, timedelta(days=40), "sessions.created_at", "runs.ended_at")
-    states = []
+    states, actions = [], []
+    env = {"OAH_DATABASE_URL": site.database_url, "OAH_DATA_DIR": str(site.root / "api")}
+    env["OAH_BLOBS_DIR"] = str(site.root / "blobs")
     for days in (None, 60, 30):
         site.client.update_workspace("default", idle_session_days=days)
+        listed = CliRunner().invoke(oah, ["db", "close-idle", "--days", "1", "--dry-run", "--json"], env=env)
+        actions += [each["action"] for each in json.loads(listed.stdout)["items"]]
         with open_session_storage(site.resources.settings) as storage:
             replace(storage, idle_limit=timedelta(days=1)).prune()
         states.append(site.client.session(session)["state"])
-    assert states == ["open", "open", "closed"]
+    assert (states, actions) == (["open", "open", "closed"], ["kept", "kept", "would_close"])
 
 
 def test_rewind_of_a_conversation_that_never_completed_a_run_starts_over(site):
@@ -213,3 +220,33 @@ def test_requeue_warns_if_an_earlier_release_has_not_kept_the_rights(
         site.client.requeue(run["id"])
     for texts in ([str(each.message) for each in caught], site.result(run["id"])["warnings"]):
         assert [each.partition("did not keep its ")[2].partition(";")[0] for each in texts] == gained
+
+
+def test_photo_needs_no_text_and_bytes_can_have_a_name(site, tmp_path):
+    (path := tmp_path / "notes.txt").write_text("notes")
+    site.session = KeyedSession("ticket-7", AGENT)
+    files = [
+        {"name": "report.xlsx", "data": b"cells"},
+        {"name": "big.bin", "data": b"x" * 800_000},
+        {"name": "a", "data": path},
+    ]
+    run = site.client.run(site.result(site.submit("", attachments=files))["id"])
+    assert "no text" in site.agent.turns[0].request.input
+    assert [each["name"].rpartition("/")[2] for each in run["attachments"]] == ["report.xlsx", "big.bin", "a"]
+    with pytest.raises(InvalidRequest, match="invalid attachment name"):
+        site.submit("", attachments=[{"name": "../x", "data": b"x"}])
+    items = [{"session_id": run["session_id"], "input": "x", "attachments": [path, b"y" * 400_000]}] * 3
+    sent = [site.client.run(each["id"])["attachments"] for each in site.client.submit_many(items)]
+    assert [(first["name"], "/" in second["name"]) for first, second in sent] == [
+        ("notes.txt", is_uploaded) for is_uploaded in (False, True, True)
+    ]
+
+
+@pytest.mark.parametrize("is_keyed", [True, False])
+def test_repeated_submit_with_a_large_file_opens_no_session(site, is_keyed):
+    site.session = KeyedSession("ticket-7", AGENT) if is_keyed else site.client.create_session(AGENT)["id"]
+    options = {"attachments": [b"x" * 800_000], "idempotency_key": "message-1"}
+    run = site.result(site.submit(**options))
+    site.client.close_session(run["session_id"])
+    assert site.submit(**options) == run["id"]
+    assert [each["state"] for each in site.client.sessions()] == ["closed"]

@@ -52,3 +52,11 @@ def test_first_attachments_open_after_two_rewinds(stack, agent):
     opened = json.dumps([each.body for each in model.requests])
     assert (small in opened, large in opened) == (True, True)
     client.close_session(run["session_id"])
+
+
+@pytest.mark.parametrize("agent", ["claude-code-direct", "codex-direct"])
+def test_attachment_without_text_reaches_the_model(stack, agent):
+    session, word = stack.new_session(agent), unique()
+    session.complete("", attachments=[{"name": "note.txt", "data": word.encode()}])
+    assert any(word in text and "no text" in text for text in (json.dumps(each.body) for each in stack.model.requests))
+    session.client.close_session(session.id)

@@ -37,7 +37,7 @@ from oah.adapters.sql.runs.session_settings import (
     change_settings,
 )
 from oah.adapters.sql.schema.erasures import erased_sessions
-from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, run_events, runs, sessions, workspaces
+from oah.adapters.sql.schema.runs import ACTIVE, idempotency_keys, run_events, runs, session_keys, sessions, workspaces
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.sessions.session import Description, HoldReason, Session, SessionState
 from oah.core.model.storage.path_moves import PathMoves
@@ -165,6 +165,7 @@ class SessionRepository(Repository):
         key: str | None = None,
         matching: ListFilter | None = None,
         file_warnings: bool = False,
+        latest: bool = False,
         cursor: str | None = None,
         limit: int = 100,
     ) -> Page[Session]:
@@ -172,6 +173,9 @@ class SessionRepository(Repository):
         conditions: list[Any] = [] if state is None else [sessions.c.state == state]
         if key is not None:
             conditions.append(sessions.c.id.in_(select_latest(workspace_id, key)))
+        if latest:
+            has_key = select(session_keys.c.key).where(session_keys.c.session_id == sessions.c.id).scalar_subquery()
+            conditions.append(sessions.c.caller_key.is_(None) | has_key.is_not(None))
         if file_warnings:
             conditions.append(text(HAS_FILE_WARNINGS))
         with self._database.read() as connection:

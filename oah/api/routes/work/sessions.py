@@ -16,13 +16,16 @@ from oah.api.middleware.warnings import HEADER, warn_if_unknown
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, ForkBody, Limit, PathId, SessionBody, SessionChanges
 from oah.api.schemas.responses import json_response, offset_page, page_response, run_document, session_document
+from oah.api.schemas.results import usage_document
 from oah.api.schemas.tasks import task_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import RunId, SessionId
+from oah.core.model.providers.usage import sum_usage
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.options import APPROVALS_WITHDRAWN
+from oah.core.policy.sessions.history import is_rewound
 from oah.core.specs.session import SessionKey
 from oah.ports.store.types import KeyOutcome, SessionOverview
 from oah.services.access import workspaces
@@ -152,6 +155,7 @@ def list_sessions(
     *,
     key: Annotated[SessionKey | None, Query(description="Only the latest session with this key.")] = None,
     file_warnings: Annotated[bool, Query(description="Only sessions with warnings about their files.")] = False,
+    latest: Annotated[bool, Query(description="Leave out the earlier sessions of each key.")] = False,
     tasks: Annotated[bool, Query(description="Add each session's state, question, diff and pull request.")] = False,
 ) -> Response:
     """List sessions, newest first."""
@@ -160,7 +164,14 @@ def list_sessions(
     if workspace is not None or key is not None:  # A key names a session in one workspace, as it does in a submit.
         workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     found = store.sessions.list_sessions(
-        workspace_id, state=state, key=key, file_warnings=file_warnings, matching=matching, cursor=cursor, limit=limit
+        workspace_id,
+        state=state,
+        key=key,
+        file_warnings=file_warnings,
+        latest=latest,
+        matching=matching,
+        cursor=cursor,
+        limit=limit,
     )
     rows = read_sessions(store.tasks, [each.id for each in found.items]) if tasks else {}
     items = (
@@ -301,4 +312,13 @@ def _describe_all(api_state: ApiState, found: Sequence[Session]) -> Iterator[doc
     overviews = api_state.context.store.sessions.get_overviews(used) if used else {}
     providers = SessionProviders(api_state.context.rules.providers, api_state.context.store.secrets)
     for session in found:
-        yield session_document(session, overviews.get(session.id, SessionOverview()), providers.describe(session))
+        overview, key = overviews.get(session.id, SessionOverview()), session.key
+        summary = _summarize_conversation(api_state, session, key) if key and is_rewound(session) else None
+        yield session_document(session, overview, providers.describe(session), summary)
+
+
+def _summarize_conversation(api_state: ApiState, session: Session, key: str) -> documents.ConversationSummary:
+    store = api_state.context.store.sessions
+    members = store.list_conversation(session.workspace_id, key) or [session]
+    first = store.get_overviews([members[0].id]).get(members[0].id, SessionOverview())
+    return {"first_prompt": first.first_prompt, "usage": usage_document(sum_usage([each.usage for each in members]))}

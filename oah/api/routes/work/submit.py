@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Annotated, Any, cast
 
-from fastapi import APIRouter, Header, Request
+from fastapi import APIRouter, Header, Query, Request
 from starlette.responses import Response
 
 from oah.api import problems
@@ -13,21 +13,23 @@ from oah.api.auth import Caller, Principal, needs_scope, needs_scope_or_parent
 from oah.api.dependencies.holds import hold_thread
 from oah.api.dependencies.keyed_sessions import build_keyed_sessions, warn_of_unapplied_fields
 from oah.api.dependencies.run_scope import get_run_lineage
-from oah.api.openapi.responses import returns
-from oah.api.schemas.requests import BatchBody, BatchItem, KeyedRunBody, PathId, RunBody, validate_id
+from oah.api.openapi.responses import returns, returns_page
+from oah.api.schemas.requests import BatchBody, BatchItem, Filter, KeyedRunBody, PathId, RunBody, validate_id
 from oah.api.schemas.requests import session_id as parse_session_id
-from oah.api.schemas.responses import Document, json_response, receipt_document
+from oah.api.schemas.responses import Document, json_response, page_response, receipt_document
 from oah.api.state import ApiState, ApiStateDep, get_state_and_caller
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.run import OnBusy
 from oah.core.model.sessions.session import Session
+from oah.core.policy.access import admission
 from oah.core.specs.repository import PublishBody, PublishSpec
 from oah.core.specs.run import RunSpec
 from oah.errors import InvalidRequest, PayloadTooLarge, RequestError
 from oah.ports.store.protocol import AcceptedRun, NewRun
 from oah.ports.store.sessions.short_ids import IdKind
+from oah.services.access import workspaces
 from oah.services.runs.submit import check_agent_options, prepare
 
 router = APIRouter(prefix="/v1", tags=["runs"])
@@ -80,6 +82,30 @@ def submit_keyed_run(body: KeyedRunBody, request: Request, key: IdempotencyKey =
     if not body.session.update:
         warn_of_unapplied_fields(state, response, body.session, session)
     return response
+
+
+@router.get("/runs:submitted", **returns_page(documents.RunReceipt), **needs_scope(Scope.READ))
+def list_submitted_runs(
+    state: ApiStateDep,
+    caller: Caller,
+    idempotency_key: Annotated[
+        list[str] | None, Query(max_length=20, description="A submit's key. Repeatable.")
+    ] = None,
+    workspace: Filter = None,
+    session: Annotated[Filter, Query(description="Search this session's workspace.")] = None,
+) -> Response:
+    """List the runs that submits with these idempotency keys have created. A repeated submit needs no uploads."""
+    store = state.context.store
+    workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    if session is not None:
+        workspace_id = store.sessions.get_session(SessionId(session), caller.workspace_id).workspace_id
+    keys = filter(None, map(admission.validate_idempotency_key, idempotency_key or ()))
+    run_ids = filter(None, (store.sessions.find_submitted_run(workspace_id, key) for key in keys))
+    runs = (store.runs.get_run(run_id, workspace_id) for run_id in run_ids)
+    receipts = [
+        {"id": run.id, "session_id": run.session_id, "status": run.status, "position": run.position} for run in runs
+    ]
+    return page_response(receipts, None)
 
 
 def _submit_or_steer(request: Request, new_run: NewRun, *, steers: bool) -> Response:

@@ -6,7 +6,7 @@ These commands connect directly because the running API may be a different relea
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 import click
@@ -98,14 +98,22 @@ def close_idle(*, days: int, workspace: str | None, discard_work: bool, dry_run:
     """Close idle sessions, so that retention deletes their files.
 
     A session stays open if it is busy or paused, belongs to a schedule, a watch or an event route, holds unpublished or
-    unapplied work, or has an open pull request. Run this with the settings of the controller.
+    unapplied work, or has an open pull request. Plain files count only until the workspace's `idle_session_days`. Run
+    this with the settings of the controller.
     """
     from oah.bootstrap.maintenance.storage_limits import open_session_storage
 
     with open_session_storage(load_client_settings()) as storage:
         workspace_id = None if workspace is None else storage.workspaces.get_workspace(workspace).id
+        limits, now = storage.idle_sessions.sessions.read_idle_limits(), datetime.now(UTC)
         decisions = storage.idle_sessions.close(
-            timedelta(days=days), workspace_id=workspace_id, discard_work=discard_work, dry_run=dry_run
+            timedelta(days=days),
+            workspace_id=workspace_id,
+            discard_work=discard_work,
+            dry_run=dry_run,
+            discard_files=lambda idle: (
+                now - idle.activity.last_at >= limits.get(idle.session.workspace_id, timedelta.max)
+            ),
         )
         closed = "would_close" if dry_run else "closed"
         items = [

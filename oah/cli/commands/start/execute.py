@@ -145,7 +145,7 @@ def execute(connection: Connection, /, **parsed: Any) -> None:
 
 def _send_prompt(connection: Connection, options: ExecOptions) -> None:
     own = read_input(options.text, options.file)
-    if not own.strip():
+    if not (own.strip() or options.run_spec.get("attachments")):
         raise click.UsageError("the prompt is empty")
     stdin = StandardInput(options.stdin)
     with _terminate_as_interrupt(), contextlib.ExitStack() as cleanup:
@@ -283,7 +283,8 @@ def _converse(
 ) -> _Outcome:
     """Follow a run from the event after `after`, and return the command's outcome.
 
-    If the user refuses a request and gives a reason, that reason becomes the next run, which is followed too.
+    If the user refuses a request with a reason that the program cannot take, it becomes the next run, which is
+    followed too.
     """
     from oah.client.patience import waiting_for
 

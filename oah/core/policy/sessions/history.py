@@ -44,7 +44,7 @@ def trace_history(sessions: Sequence[Session], find_run: Callable[[RunId], Run |
     replaced = {
         earlier.id
         for earlier, later in pairwise(sessions)
-        if earlier.state is not SessionState.OPEN and (find_rewind_target(later) or _is_fork(later))
+        if earlier.state is not SessionState.OPEN and is_rewound(later)
     }
     by_id = {each.id: each for each in sessions}
     kept_until: dict[SessionId, datetime] = {}
@@ -60,5 +60,6 @@ def trace_history(sessions: Sequence[Session], find_run: Callable[[RunId], Run |
     return History(frozenset(by_id.keys() - replaced), kept_until)
 
 
-def _is_fork(session: Session) -> bool:
-    return session.home is not None and session.home.forked_from is not None
+def is_rewound(session: Session) -> bool:
+    """Return whether a session with a key came from a rewind."""
+    return bool(find_rewind_target(session) or (session.home is not None and session.home.forked_from is not None))

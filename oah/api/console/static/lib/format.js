@@ -68,8 +68,8 @@ export function describeChanges(changes) {
 }
 
 /** A session's key comes first, because its application knows the conversation by that name. */
-export function sessionTitle(/** @type {Partial<Doc<"Session">>} */ { key, title, first_prompt }) {
-  const [line] = (first_prompt ?? "").trim().split("\n");
+export function sessionTitle(/** @type {Partial<Doc<"Session">>} */ { key, title, first_prompt, conversation }) {
+  const [line] = (conversation?.first_prompt ?? first_prompt ?? "").trim().split("\n");
   const text = title || (line.length > 70 ? `${line.slice(0, 69)}…` : line);
   return [key, text !== key && text].filter(Boolean).join(" · ");
 }

@@ -68,8 +68,8 @@ export function Sessions({ query }) {
     Outcome: (row) => html`<div><${Outcome} session=${row} /></div>`,
     Repository: (row) => row.repository && html`<div><${Change} session=${row} /></div>`,
     Workspace: workspaceColumn(),
-    Tokens: (row) => tokens(row.usage),
-    Cost: (row) => cost(row.usage),
+    Tokens: (row) => tokens((row.conversation ?? row).usage),
+    Cost: (row) => cost((row.conversation ?? row).usage),
     Created: (row) => html`<${Time} at=${row.created_at} />`,
   };
   return html`<${PageHeader} title="Sessions" description="Conversations with agents. Each runs one prompt at a time.">
@@ -77,7 +77,7 @@ export function Sessions({ query }) {
     <//>
     <${Card}>
       <${Filters} fields=${fields} />
-      <${PagedTable} resource=${useList("sessions", query)} columns=${columns}
+      <${PagedTable} resource=${useList("sessions", { ...query, ...(!query.q && { latest: true }) })} columns=${columns}
         empty="No sessions found" hint="Change the filters, or create a session." />
     <//>`;
 }
