@@ -7,7 +7,7 @@ Every request under `/v1` is authenticated before it is parsed. A key is bound t
 from __future__ import annotations
 
 import threading
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, cast
 from urllib.parse import urlsplit
 
@@ -19,7 +19,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from oah.api import problems
 from oah.api.context import ApiContext
 from oah.core.dialogue.frames import BEARER
-from oah.core.model.access.actor import of_run
+from oah.core.model.access.actor import FOR_HEADER, is_person, of_named_person, of_run
 from oah.core.model.access.workspace import ApiKey
 from oah.core.model.access.workspace import Scope as KeyScope
 from oah.core.model.ids import KeyId, WorkspaceId
@@ -37,6 +37,7 @@ KEY_CHECK_SECONDS = 2.0
 """Interval between key checks on long-lived connections, such as terminals and event streams."""
 
 PROTECTED_PREFIX = "/v1"
+_FOR_HEADER = FOR_HEADER.lower().encode()
 NO_WORKSPACE = WorkspaceId("-")
 """Sentinel ID that matches no workspace."""
 
@@ -49,11 +50,13 @@ class Principal:
         key: The API key, or None for a run key or when authentication is off.
         fence: The attempt that a run key belongs to. A run key has no workspace access.
         digest: Digest of the key or browser token, used to revalidate it.
+        named: The actor of the person for whom the key acts. It grants nothing.
     """
 
     key: ApiKey | None
     fence: RunFence | None = None
     digest: str = ""
+    named: str | None = None
 
     @property
     def workspace_id(self) -> WorkspaceId | None:
@@ -65,6 +68,11 @@ class Principal:
     @property
     def actor(self) -> str:
         """The caller's identity in audit records and notes."""
+        return self.named or self.holder
+
+    @property
+    def holder(self) -> str:
+        """The actor of the credential itself. Limits on a caller's resources use it, because a key can name anybody."""
         if self.fence is not None:
             return of_run(self.fence.run_id)
         return self.key.actor if self.key else "local"
@@ -170,7 +178,8 @@ class AuthMiddleware:
             await self._app(scope, receive, send)
             return
         try:
-            principal = await self._authenticate(_read_auth_headers(scope))
+            headers = _read_auth_headers(scope)
+            principal = _name_person(await self._authenticate(headers), headers.get(_FOR_HEADER))
         except OahError as error:
             await problems.error_response(error)(scope, receive, send)
             return
@@ -190,6 +199,16 @@ class AuthMiddleware:
             raise Unauthorized("an API key is required", hint="set OAH_API_KEY, or send 'Authorization: Bearer KEY'")
         key = self._keyring.get_cached(secret) or await run_in_threadpool(self._keyring.look_up, secret)
         return Principal(key, digest=logins.digest(secret))
+
+
+def _name_person(principal: Principal, name: bytes | None) -> Principal:
+    """Attribute a request to the person in its `OAH-For` header. Raises `Forbidden` or `InvalidRequest`."""
+    if name is None:
+        return principal
+    if principal.fence is not None or is_person(principal.holder):
+        raise Forbidden(f"only an application's API key can send {FOR_HEADER}", hint="leave the header out")
+    key = "key:local" if principal.key is None else principal.holder
+    return replace(principal, named=of_named_person(key, name.decode("latin-1")))
 
 
 def _read_auth_headers(scope: Scope) -> dict[bytes, bytes]:

@@ -34,6 +34,7 @@ class RunFilters(TypedDict, total=False):
     created_after: datetime | str | None
     since: datetime | timedelta | str | None
     until: datetime | timedelta | str | None
+    ended_since: datetime | timedelta | str | None
 
 
 class SessionArguments(SessionOptions, total=False):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -40,6 +41,12 @@ class AsyncClient:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+    def acting_for(self, name: str) -> Self:
+        """Return a client whose requests name the person for whom the API key acts. See `Client.acting_for`."""
+        other = copy.copy(self)
+        other._sync = self._sync.acting_for(name)
+        return other
 
     @asynccontextmanager
     async def attach(

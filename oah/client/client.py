@@ -9,6 +9,7 @@ Any request can raise an error from `oah.errors`: a `RequestError` for a problem
 
 from __future__ import annotations
 
+import copy
 import json
 import os
 import time
@@ -19,7 +20,7 @@ from functools import partial
 from inspect import signature
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Unpack
+from typing import Any, Self, Unpack
 from uuid import UUID
 
 import httpx
@@ -52,6 +53,7 @@ from oah.client.webhooks import WebhookCalls
 from oah.client.workers import WorkerCalls
 from oah.core import documents
 from oah.core.documents.events import AnyEvent
+from oah.core.model.access.actor import FOR_HEADER, of_named_person
 from oah.core.options import RunOptions, SessionOptions
 from oah.errors import InvalidRequest, LimitReached, NotFound, OahError, OverAllowance, RunFailed, Unavailable
 
@@ -146,6 +148,25 @@ class Client(
     def close(self) -> None:
         """Close the connections of the calling process. `AsyncClient` closes those of the calling event loop."""
         self._api.close()
+
+    def acting_for(self, name: str) -> Self:
+        """Return a client whose requests name the person for whom the API key acts. That grants nothing.
+
+        Runs, answers, usage and the audit log then have the actor `key:ID:NAME`. Both clients share their connections.
+
+        Args:
+            name: An email address or a user's ID, of up to 254 ASCII letters, digits and `. _ @ + ' -`.
+
+        Returns:
+            A client with the same server and key.
+
+        Raises:
+            InvalidRequest: If the name has another character.
+        """
+        of_named_person("", name)
+        other = copy.copy(self)
+        other._api = self._api.with_header(FOR_HEADER, name)
+        return other
 
     # Runs
 
@@ -425,7 +446,7 @@ class Client(
             **filters: Any of `status`, `workspace`, `session`, `parent`, `error_code`, `recovery_state`, `run_class`,
                 `created_after`, `actor`, `pool`, `worker` and the session's `cwd`, or `agent`, `label`, `since` and
                 `until` as in `sessions`. `key` lists a session key's runs across rewinds, and marks the `dropped` ones.
-                An unknown filter is ignored with an `ApiWarning`.
+                `ended_since` takes the same values as `since`. An unknown filter is ignored with an `ApiWarning`.
 
         Returns:
             The runs, newest first.

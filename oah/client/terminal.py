@@ -98,7 +98,7 @@ class Terminal:
             self._connection = self._stack.enter_context(
                 api.open_websocket(
                     f"{url}?{query}" if query else url,
-                    additional_headers={} if api.key is None else {"Authorization": f"Bearer {api.key}"},
+                    additional_headers=api.identity_headers,
                     subprotocols=[SUBPROTOCOL],
                     compression=None,
                     proxy=None if is_loopback(api.url) else True,

@@ -9,6 +9,7 @@ Of the 429 responses, only `too_many_held_requests` is retried. The others repor
 
 from __future__ import annotations
 
+import copy
 import inspect
 import random
 import time
@@ -19,7 +20,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from ssl import SSLContext
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, Self, TypeVar
 from uuid import UUID
 
 import httpx
@@ -30,6 +31,7 @@ from oah.client.encoding import encode_body, encode_query
 from oah.client.endpoint import is_loopback, resolve_endpoint
 from oah.client.patience import Outage, get_budget
 from oah.client.sent_requests import get_sent_requests
+from oah.core.model.access.actor import FOR_HEADER
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.core.parsing.retry_after import parse_retry_after
 from oah.errors import (
@@ -194,6 +196,17 @@ class Transport:
 
         connection: AbstractContextManager[WebSocket] = connect(url, **options)
         return connection
+
+    def with_header(self, name: str, value: str) -> Self:
+        """Return a transport that shares these connections, and sends a further header."""
+        other = copy.copy(self)
+        other._headers = {**self._headers, name: value}
+        return other
+
+    @property
+    def identity_headers(self) -> dict[str, str]:
+        """The headers that say who sends a request."""
+        return {name: value for name, value in self._headers.items() if name in ("authorization", FOR_HEADER)}
 
     def close(self) -> None:
         """Close the connections of this process or event loop."""

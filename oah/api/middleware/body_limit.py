@@ -43,7 +43,7 @@ class BodyLimit:
         buffers = self._keyed if caller else self._keyless
         # No route parses the body of a request without a key.
         is_json = caller is not None and "json" in headers.get("content-type", "").lower()
-        with buffers.open(caller.actor if caller else "") as buffer:
+        with buffers.open(caller.holder if caller else "") as buffer:
             try:
                 self._check_size(_read_content_length(headers))
                 await self._read(receive, buffers, buffer)

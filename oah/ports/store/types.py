@@ -387,10 +387,11 @@ class RunSelection:
 
 @dataclass(frozen=True, slots=True)
 class RunFilter(RunSelection):
-    """One page of a selection of runs."""
+    """One page of a selection of runs. `ended_since` leaves only the runs that have finished since then."""
 
     cursor: str | None = None
     limit: int = 100
+    ended_since: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,14 +1,19 @@
 """Sessions, runs, usage and the audit log name the actor that is responsible."""
 
+import asyncio
+
+import pytest
 from click.testing import CliRunner
 
 from oah.cli.main import oah
-from oah.client import Client
+from oah.client import AsyncClient, Client
 from oah.core.model.providers.usage import Usage
+from oah.errors import Forbidden, InvalidRequest
 from oah.ports.store.runs.questions import NewQuestion
 from oah.ports.store.runs.steps import RunCaller
 from oah.ports.store.types import NewRun, SubmitLimits
 from oah.services.access.run_keys import run_key
+from tests.support.harnesses.store_driver import RawDatabase
 
 
 def actor_of(api, name):
@@ -111,3 +116,74 @@ def test_usage_follows_the_run_and_includes_its_children(apis):
     env = {"OAH_API_KEY": apis.secrets["admin"]}
     table = CliRunner().invoke(oah, ["--url", apis.url, "usage", "--by", "actor", "--actor", first], env=env).output
     assert [line.split()[-1] for line in table.splitlines() if first in line] == ["runner"]
+
+
+def test_key_can_name_the_person_for_whom_it_acts(apis):
+    runner, key = apis.client("runner"), actor_of(apis, "runner")
+    ann, actor = runner.acting_for("Ann@example.test"), f"{key}:ann@example.test"
+    session = ann.create_session("shell")
+    run = ann.submit(session, "one")
+    runner.submit(runner.create_session("shell"), "two")
+    apis.settle(spend(apis, session, input_tokens=5))
+    ann.close_session(session)
+    assert (session["actor"], [each["id"] for each in ann.runs(actor="me")]) == (actor, [run["id"]])
+    assert list(runner.usage("default")["actors"]) == [actor]
+    assert [each["action"] for each in apis.client().audit(actor=actor)] == ["session.closed"]
+    env = {"OAH_API_KEY": apis.secrets["admin"], "OAH_API_URL": apis.url}
+    [row] = (
+        each
+        for each in CliRunner().invoke(oah, ["usage", "--by", "actor"], env=env).stdout.splitlines()
+        if actor in each
+    )
+    assert row.split()[-1] == "runner"
+    with pytest.raises(Forbidden):
+        ann.keys()
+
+
+def test_async_client_can_name_a_person(api):
+    async def identify():
+        async with AsyncClient(api.url, api.secrets["runner"]) as client:
+            return [(await each.identity())["actor"] for each in (client.acting_for("U01"), client)]
+
+    assert asyncio.run(identify()) == [f"{actor_of(api, 'runner')}:U01", actor_of(api, "runner")]
+
+
+@pytest.mark.parametrize("name", ["", "person:ann", "a b", "é", "a" * 255])
+def test_invalid_name_is_refused(api, name):
+    with pytest.raises(InvalidRequest, match="invalid name"):
+        api.client("runner").acting_for(name)
+    with api.http("runner") as http:
+        assert http.get("/v1/identity", headers={"OAH-For": name.encode()}).status_code == 400
+
+
+def test_run_key_and_a_persons_key_cannot_name_anybody(api):
+    client = api.client("runner")
+    client.submit(session := client.create_session("shell"), "one")
+    for secret in (run_key(api.fence(api.start(session["id"]))), sign_in(api)):
+        with Client(api.url, secret) as caller, pytest.raises(Forbidden, match="OAH-For"):
+            caller.acting_for("bo").runs()
+
+
+def sign_in(api):
+    created = api.client().create_key("ann", scopes=["run"], workspace="default")
+    statement = "UPDATE api_keys SET person = 'ann@example.test', sign_in = 'terminal' WHERE id = ?"
+    RawDatabase(api.store_url).query(statement, created["id"])
+    return created["secret"]
+
+
+def test_runs_can_be_listed_by_their_end(apis):
+    client = apis.client("runner")
+    sessions = [client.create_session("shell", labels={"chat": name}) for name in "aaba"]
+    late, early, other, _ = (client.submit(each, "x")["id"] for each in sessions)
+    for index in (1, 0, 2):
+        apis.work(sessions[index]["id"])
+    since = client.run(late)["ended_at"]
+
+    def ids(caller=client, **filters):
+        return [each["id"] for each in caller.runs(**filters)]
+
+    assert (ids(ended_since=since), ids(ended_since=since, label="chat=a")) == ([other, late], [late])
+    assert (ids(ended_since="1h"), ids(ended_since="1h", status="failed")) == ([other, early, late], [])
+    assert ids(apis.client("foreigner"), ended_since="1h") == []
+    apis.client("operator").requeue(late)
+    assert ids(ended_since=since) == [other]

@@ -37,6 +37,7 @@ FILTERS = (
     "sessions?label=ticket&label=unused",
     "runs?label=ticket=7&workspace=ws1",
     "runs?label=ticket=unused&agent=shell",
+    "runs?ended_since=1s&workspace=ws1",
 )
 """The filters that the console and the CLI send by themselves, and those with which a program finds its sessions."""
 KNOWN_SCANS = {

@@ -47,3 +47,10 @@ test("a session's title begins with its key", () => {
   assert.equal(format.sessionTitle({ key: null, title: "Refund" }), "Refund");
   assert.equal(format.sessionTitle({}), "");
 });
+
+test("a key's actor can name a person", () => {
+  const keys = [{ id: "key_1", name: "slack" }];
+  const names = ["key:key_1:ann@example.test", "key:key_1", "key:key_2:bo"].map((actor) => format.keyName(actor, keys));
+  assert.deepEqual(names, ["ann@example.test via slack", "slack", undefined]);
+  assert.equal(format.authorName("key:key_2:bo"), "bo");
+});

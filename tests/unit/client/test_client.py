@@ -93,7 +93,7 @@ def test_purging_no_ids_deletes_nothing():
 
 def test_async_client_has_every_method():
     for name, method in inspect.getmembers(Client, inspect.isfunction):
-        if not name.startswith("_") and name != "attach":
+        if not name.startswith("_") and name not in ("attach", "acting_for"):
             twin = getattr(AsyncClient, name)
             assert twin.__wrapped__ is method
             assert inspect.isasyncgenfunction(twin) == ("Iterator" in method.__annotations__["return"]), name

@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import cache
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Select, case, func, null, select, update
+from sqlalchemy import ColumnElement, Connection, Select, case, func, null, select, text, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import in_values, is_among, now
@@ -26,10 +26,10 @@ from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import HotTransaction, Repository, Transaction, build_write_result, pick_columns
 from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.list_filters import is_worker, select_conditions
+from oah.adapters.sql.runs.list_filters import is_worker, match_selection, select_conditions
 from oah.adapters.sql.runs.listing import PageCandidates, select_queued_count
 from oah.adapters.sql.runs.resume_state import read_continuations
-from oah.adapters.sql.schema.runs import run_attempts, run_steps, runs, session_owners, sessions
+from oah.adapters.sql.schema.runs import ENDED, run_attempts, run_steps, runs, session_owners, sessions
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import (
     Attempt,
@@ -57,8 +57,11 @@ class RunRepository(Repository):
 
     def list_runs(self, where: RunFilter) -> Page[Run]:
         with self._database.read() as connection:
-            conditions = select_conditions(connection, where)
-            if where.session_id is None and where.parent_run_id is None and where.key is None:
+            conditions = select_conditions(connection, where) if where.ended_since is None else []
+            if where.ended_since is not None:
+                ended = select(runs.c.id).where(text(ENDED), runs.c.ended_at >= where.ended_since).correlate(None)
+                conditions = [runs.c.id.in_(ended), *match_selection(connection, where)]
+            elif where.session_id is None and where.parent_run_id is None and where.key is None:
                 queued = 0
                 if RunStatus.QUEUED in where.status:
                     queued = connection.execute(select_queued_count(where.workspace_id)).scalar_one()

@@ -53,6 +53,7 @@ from oah.ports.store.protocol import CancelReply
 from oah.services.monitoring import wait_reasons as explain
 from oah.services.runs import cancel
 from oah.services.runs.rewind import read_history
+from oah.services.runs.selection import parse_time
 
 router = APIRouter(prefix="/v1", tags=["runs"])
 
@@ -83,6 +84,9 @@ def list_runs(
     limit: Limit = 100,
     *,
     key: Annotated[SessionKey | None, Query(description="Only the sessions that have had this key.")] = None,
+    ended_since: Annotated[
+        str | None, Query(max_length=64, description="Finished at or after this time, in the forms of `since`.")
+    ] = None,
 ) -> Response:
     """List runs, newest first. A run key lists only that run's children.
 
@@ -103,7 +107,8 @@ def list_runs(
     history = None
     if key is not None and selection.workspace_id is not None:
         history = read_history(store, selection.workspace_id, key)
-    found = store.runs.list_runs(selection.page(cursor=cursor, limit=limit))
+    ended = parse_time("ended_since", ended_since, state.context.clock.now())
+    found = store.runs.list_runs(replace(selection.page(cursor=cursor, limit=limit), ended_since=ended))
     reasons = explain.get_wait_reasons(store.wait_reasons, store.steps, state.read_dispatch_state, found.items)
     agents = store.sessions.get_session_agents({run.session_id for run in found.items})
     items = (

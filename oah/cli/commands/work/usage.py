@@ -12,6 +12,7 @@ import click
 from oah.cli.display.output import emit_json, field, json_option, print_list
 from oah.cli.parsing.arguments import Parsed, actor_option, omit_unset, workspace_option
 from oah.cli.server_access.connection import Connection, pass_connection
+from oah.core.model.access.actor import split_key_actor
 from oah.core.parsing.values import parse_timestamp
 from oah.errors import Forbidden, InvalidRequest
 
@@ -84,7 +85,7 @@ def usage(
     if by == "repository":
         columns += (*_OUTCOMES, *_REVIEWS) if any(row.get("reviews") for row in rows) else _OUTCOMES
     if by == "actor" and (key_names := _read_key_names(client)):
-        columns.append(("KEY NAME", lambda row: key_names.get(row["actor"])))
+        columns.append(("KEY NAME", lambda row: key_names.get(split_key_actor(row["actor"])[0])))
     print_list(rows, columns, as_json=False)
     for name, report in reports.items():
         if report["budget"]:

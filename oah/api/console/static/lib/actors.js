@@ -1,6 +1,6 @@
 // Names of the API keys and people who have started runs and sessions.
 import { can, identity } from "./auth.js";
-import { actorName } from "./format.js";
+import { actorName, keyName } from "./format.js";
 import { useApi } from "./hooks.js";
 
 /** Return an actor's name. Only an administrator can read the names of other API keys. */
@@ -8,5 +8,5 @@ export function useActorName(actor) {
   const isKey = Boolean(actor?.startsWith("key:"));
   const keys = useApi(isKey && can("admin") && "keys", {}, 0).data?.items ?? [];
   const own = isKey && actor === identity().actor && identity().name;
-  return keys.find(({ id }) => actor === `key:${id}`)?.name || own || actorName(actor);
+  return keyName(actor, keys) || own || actorName(actor);
 }

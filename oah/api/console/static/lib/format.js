@@ -56,10 +56,17 @@ export function sessionPlace(/** @type {Doc<"Session">} */ session) {
   return place && repositoryName(place);
 }
 
-export const actorName = (actor) => actor?.replace(/^(person|watch:[^:]+):/, "");
+export const actorName = (actor) => actor?.replace(/^(person|watch:[^:]+|key:[^:]+):/, "");
+
+/** Return the name of a key's actor with the key's own name, or nothing if the key is not among `keys`. */
+export function keyName(actor, keys) {
+  const [kind, id, person] = actor?.split(":") ?? [];
+  const name = kind === "key" ? keys.find((key) => key.id === id)?.name : undefined;
+  return name && person ? `${person} via ${name}` : name;
+}
 
 /** Return the name of a person, a forge user or a schedule. The ID of a key or a run would tell a reader nothing. */
-export const authorName = (actor) => (/^(person|watch|schedule):/.test(actor) ? actorName(actor) : undefined);
+export const authorName = (actor) => (/^(person|watch|schedule|key:[^:]+):/.test(actor) ? actorName(actor) : undefined);
 
 /** Describe each `{from, to}` of an audit record. */
 export function describeChanges(changes) {

@@ -20,7 +20,7 @@ import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Filters, PagedTable, stateOptions, workspaceFilter } from "../components/table.js";
 import { post } from "../lib/api.js";
 import { can } from "../lib/auth.js";
-import { describeChanges, number, shortId, words, workerName } from "../lib/format.js";
+import { describeChanges, keyName, number, shortId, words, workerName } from "../lib/format.js";
 import { useApi, useList, useSelectableList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
@@ -137,7 +137,7 @@ function AuditLog({ query }) {
     Time: (row) => html`<${Time} at=${row.at} />`,
     Action: (row) => html`<code>${row.action}</code>`,
     Actor: ({ actor }) =>
-      html`<span title=${actor}>${keys.find(({ id }) => actor === `key:${id}`)?.name ?? workerName(actor)}</span>`,
+      html`<span title=${actor}>${keyName(actor, keys) ?? workerName(actor)}</span>`,
     Subject: ({ subject }) => html`<${AuditSubject} subject=${subject} />`,
     Details: (row) => html`<div class="wrap"><${AuditDetails} action=${row.action} data=${row.data} /></div>`,
   };
