@@ -78,6 +78,37 @@ def read_notes(journal: str, label: str) -> tuple[dict[str, bytes], str]:
     return notes, f"{number:06}-{label}"
 
 
+def read_latest_notes(journal: str) -> dict[str, bytes]:
+    """Return the notes of the latest entries by their names, oldest first."""
+    return {name: _read(f"{journal}/{name}/note") for name in _list_entries(journal)[-KEPT_COPIES:]}
+
+
+def list_labels(journal: str) -> set[str]:
+    """Return the labels of all entries."""
+    return {name.partition("-")[2] for name in _list_entries(journal)}
+
+
+def create(journal: str) -> None:
+    """Create a journal and its parent directory, unless they exist."""
+    for directory, mode in ((os.path.dirname(journal), 0o777), (journal, 0o700)):
+        with suppress(FileExistsError):
+            os.mkdir(directory, mode)
+            _share(os.path.dirname(directory), [directory])
+
+
+def forget(journal: str, label: str, *, keeps_undo: bool) -> None:
+    """Delete the entries with a label. With `keeps_undo`, the latest one with copies loses only its note."""
+    with locked_directory(Path(journal)), _defer_signals():
+        names = [each for each in _list_entries(journal) if each.partition("-")[2] == label]
+        kept = [each for each in names if keeps_undo and os.path.isdir(f"{journal}/{each}/{COPIES}")][-1:]
+        _remove_tree(f"{journal}/draft")
+        for name in names:
+            if name in kept:
+                os.truncate(f"{journal}/{name}/note", 0)
+            else:
+                _discard(journal, name)
+
+
 def replace(
     top: str, journal: str, name: str, note: bytes, source: str, stamps: dict[str, Stamp], written: dict[str, bool]
 ) -> None:
@@ -88,7 +119,7 @@ def replace(
         stamps: The expected stamp of each file to write or to delete.
         written: The files to write. Each keeps its mode, but takes the source's executable bit if its value is true.
     """
-    _create_journal(journal)
+    create(journal)
     with locked_directory(Path(journal)), _defer_signals():
         _roll_back(top, journal)
         _require_unchanged(top, stamps)
@@ -136,7 +167,7 @@ def undo(top: str, journal: str, label: str | None) -> tuple[str, dict[str, bool
         return names[-1], {path: bool(files[path][0]) for path in sorted(files)}, edited
 
 
-SANDBOXED = (inspect, list_different, read_files, read_notes, replace, recover)
+SANDBOXED = (inspect, list_different, read_files, read_notes, read_latest_notes, create, replace, recover, undo)
 """The functions that a worker runs in a session's sandbox."""
 
 
@@ -316,13 +347,6 @@ def _restore_directories(top: str, modes: dict[str, int]) -> None:
 # The journal
 
 
-def _create_journal(journal: str) -> None:
-    for directory, mode in ((os.path.dirname(journal), 0o777), (journal, 0o700)):
-        with suppress(FileExistsError):
-            os.mkdir(directory, mode)
-            _share(os.path.dirname(directory), [directory])
-
-
 def _share(parent: str, paths: list[str]) -> None:
     """Give root's new files to the owner of `parent`, who would otherwise lose the use of the journal."""
     owner = os.stat(parent)
@@ -341,7 +365,7 @@ def _list_entries(journal: str) -> list[str]:
 def _prune(journal: str, label: str) -> None:
     names = _list_entries(journal)
     for name in [each for each in names if os.path.isdir(f"{journal}/{each}/{COPIES}")][:-KEPT_COPIES]:
-        _discard(journal, f"{name}/{COPIES}")
+        _discard(journal, f"{name}/{COPIES}" if os.path.getsize(f"{journal}/{name}/note") else name)
     for name in [each for each in names if each.partition("-")[2] == label][:-_KEPT_NOTES]:
         _discard(journal, name)
 

@@ -12,6 +12,7 @@ from typing import Protocol
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
+from oah.core.model.sessions.applies import MergeStart
 from oah.core.model.sessions.delegation import Child, Delivery, GitActivity, Merge, SharedFiles
 from oah.core.model.sessions.session import Session
 from oah.core.parsing.patch import FilePatch
@@ -79,10 +80,11 @@ class FileExchange(Protocol):
         """
         ...
 
-    def apply(self, child: Child, forbids: Callable[[str], bool], *, from_base: bool = False) -> Merge:
+    def apply(self, child: Child, forbids: Callable[[str], bool], start: MergeStart = MergeStart.COUNTED) -> Merge:
         """Merge a child's change into the lead's files, completely or not at all. The index and the branch stay.
 
-        With `from_base`, the child's whole change is merged again, including the parts that the lead has undone.
+        `MergeStart.BASE` merges the child's whole change again. `MergeStart.LAST` first takes back an apply of the same
+        change that has brought earlier work back.
         """
         ...
 

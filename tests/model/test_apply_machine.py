@@ -1,13 +1,17 @@
-"""Random work of an agent and a user, after which each apply must give what plain `git merge` gives.
+"""Random work of an agent and a checkout's owner, with checks after each apply that know nothing of OAH's rule.
 
-The oracle makes a commit of each version of the session's files, and merges it into a commit of the checkout's files.
+A *fact* is a line of a file, or its executable bit. Every line is unique, and a file's first line identifies it. So the
+checks only count facts:
+
+- Each fact of the session's work is in the checkout, or its file has been named.
+- Each fact that comes again has its file named.
+- The command in the report gives the other result.
+
+Unless work comes again, the result must also be what plain `git merge` gives after a merge of the last applied version.
 A commit that both sides share may edit applied work. Unless that file had a conflict, such an edit counts as applied.
-Every turn also adds a file of its own, which only a stash, a reset or a revert removes again. Nothing is left of an
-apply once all such files that it has written are gone.
 """
 
 import random
-import re
 import shutil
 from dataclasses import dataclass
 from itertools import count
@@ -15,143 +19,226 @@ from itertools import count
 import pytest
 
 from oah.adapters.git.trees import list_names
+from oah.cli.repositories.local_checkout import open_checkout
+from oah.core.model.sessions.applies import MergeStart
 from tests.support.harnesses.file_exchange import Pair, Side, list_changed, read_files
+from tests.support.harnesses.merge_oracle import MARKER, Oracle, normalize
 from tests.support.harnesses.worktree_session import WorktreeSession
 from tests.support.samples.git_repos import create_repository
 
-FILES = {name: "".join(f"{name} {number}\n" for number in range(20)).encode() for name in "abc"}
-MARKER = re.compile(rb"(?m)^([<=>]{7}).*\n")
+FILES = {
+    name: "".join([f"file {name}\n", *(f"base {name} {number}\n" for number in range(20))]).encode()
+    for name in ("a", "b", "src/c")
+}
+FILES["image"] = b"file image\n\0\nbase image\n"
+EXECUTABLE = b"executable"
+EDITS = ("insert",) * 3 + ("change",) * 3 + ("remove",) * 2 + ("create", "create", "delete", "mode", "folder")
 
 
 @dataclass
-class Applied:
-    commit: str
-    own_files: set[str]
+class Report:
+    written: set[str]
     conflicts: set[str]
+    left_out: set[str]
+    brought_back: set[str]
 
 
-class Oracle:
-    """Plain git, in a repository that borrows the objects of the user's."""
-
-    def __init__(self, root, repository):
-        self.side = Side(root, "oracle")
-        self.side.shell(f"git init -q; echo {repository}/.git/objects > .git/objects/info/alternates")
-
-    def commit(self, side, *parents):
-        options = " ".join(f"-p {each}" for each in dict.fromkeys(parents))
-        stage = f"git read-tree --empty; git --work-tree={side.cwd} add -A"
-        return self.side.shell(f"{stage}; git commit-tree -m . {options} $(git write-tree)").strip()
-
-    def absorb(self, applied, shared, conflicted):
-        """Return an applied version in which a shared commit wins its conflicts, except in the `conflicted` files."""
-        if not (paths := self.merge(applied, shared)[1] - conflicted):
-            return applied
-        unmerged = self.merge(applied, shared, "-X theirs")[1]
-        for path in unmerged:
-            self.side.shell(f"git checkout -q --theirs {path} 2>/dev/null || rm -f {path}")
-        self.side.shell(f"git read-tree {applied}; git update-index --add --remove {' '.join(paths)}")
-        parents = self.side.shell(f"git rev-parse {applied}^@").split()
-        return self.side.shell(f"git commit-tree -m . -p {' -p '.join(parents)} $(git write-tree)").strip()
-
-    def merge(self, ours, theirs, options=""):
-        """Return the files after the merge, and those with conflicts."""
-        for path in self.side.cwd.iterdir():
-            _ = path.name == ".git" or (shutil.rmtree(path) if path.is_dir() else path.unlink())
-        self.side.shell(f"git read-tree --empty; git reset -q --hard {ours}")
-        self.side.shell(
-            f"git merge -q --no-commit --no-ff {options} {theirs} >/dev/null 2>&1 || test -f .git/MERGE_HEAD"
-        )
-        return read_files(self.side.cwd), set(self.side.shell("git diff --name-only --diff-filter=U").split())
+def read_facts(side):
+    """Return the path of each fact."""
+    facts = {}
+    for path, (mode, content) in read_files(side.cwd).items():
+        lines = [line for line in content.splitlines() if line.startswith((b"file", b"base", b"agent", b"owner"))]
+        name = next((line for line in lines if line.startswith(b"file")), path)
+        facts |= {(name, line): path for line in [*lines, *[EXECUTABLE] * bool(mode & 0o100)]}
+    return facts
 
 
 class Machine:
-    """The steps that both callers share. `owner` has the checkout, and `agent` the session's files."""
+    """The steps that both callers share. `owner` has the checkout, and `agent` the session's files.
+
+    `added` and `removed` have the facts of the session's work, each with its last path there.
+    """
 
     def __init__(self, root, seed):
+        self.root = root
         self.random = random.Random(seed)
         self.numbers = count()
         self.repository = create_repository(root / "repository", FILES)
         self.oracle = Oracle(root, self.repository)
-        self.applied = []
+        self.added, self.removed = {}, {}
+        self.applied_facts, self.named, self.seen_by_agent = set(), set(), set()
+        self.last, self.conflicted = None, set()
 
     def run(self, rounds):
         for _ in range(rounds):
             self.turn()
             self.act()
             self.apply()
-            self.act()
+            for _ in range(self.random.randrange(3)):
+                self.act()
 
-    def edit(self, side):
-        """Add, change or remove a line, or add or remove a file. Every new line is unique."""
-        text = f"new {next(self.numbers)}"
-        path = self.random.choice(sorted(side.cwd.glob("[a-f]*")) or [None])
-        kind = self.random.choice(["insert"] * 3 + ["change"] * 3 + ["remove"] * 2 + ["create", "delete"])
-        if kind == "create" or path is None:
-            (side.cwd / f"f{next(self.numbers)}").write_text("".join(f"{text} {each}\n" for each in range(6)))
-        elif kind == "delete":
-            path.unlink()
-        else:
+    def edit(self, side, author, kinds=EDITS):
+        """Change a line, a binary file or a mode, or add or remove a file or a folder."""
+        text = f"{author} {next(self.numbers)}"
+        kind = self.random.choice(kinds)
+        path = side.cwd / self.random.choice(sorted(read_files(side.cwd)) or ["new"])
+        if kind in ("delete", "folder"):
+            path.unlink(missing_ok=True)
+        if kind in ("create", "folder") or not (kind == "delete" or path.exists()):
+            folder = path if kind == "folder" else side.cwd / self.random.choice(["", "", f"d{next(self.numbers)}"])
+            folder.mkdir(parents=True, exist_ok=True)
+            lines = [f"file {text}", *["\0"] * (self.random.random() < 0.3), *(f"{text} {each}" for each in range(6))]
+            (folder / f"f{next(self.numbers)}").write_text("".join(f"{each}\n" for each in lines))
+        elif kind == "mode":
+            path.chmod(path.stat().st_mode ^ 0o111)
+        elif kind != "delete":
             lines = path.read_text().splitlines(keepends=True)
-            at = self.random.randrange(len(lines) + 1)
+            at = self.random.randint(min(2, len(lines)), len(lines))
             lines[at : at + (kind != "insert")] = [f"{text}\n"] * (kind != "remove")
             path.write_text("".join(lines))
 
     def work(self):
         self.resolve(self.agent)
-        own_file = f"turn-{next(self.numbers)}"
-        (self.agent.cwd / own_file).write_text(f"{own_file}\n")
-        for _ in range(3):
-            self.edit(self.agent)
-        commit = "git add -A; git commit -qm work"
-        rebase = f"{commit}; git rebase -q -X theirs main >/dev/null 2>&1 || git rebase --abort"
-        self.agent.shell(self.random.choice([":", commit, rebase, rebase]))
+        before = read_facts(self.agent)
+        for _ in range(4):
+            self.edit(self.agent, "agent")
+        after = read_facts(self.agent)
+        self.added = {fact: path for fact, path in self.added.items() if fact in after or fact not in before}
+        self.removed = {fact: path for fact, path in self.removed.items() if fact not in after or fact in before}
+        self.added |= {fact: after[fact] for fact in after.keys() - before}
+        self.removed |= {fact: before[fact] for fact in before.keys() - after}
+        self.applied_facts -= {key for fact in after.keys() ^ before.keys() for key in (fact, (fact,))}
+        commit = "git add -A; git commit -qm work --allow-empty"
+        rebase = f"{commit}; git rebase -q -X ours main >/dev/null 2>&1 || git rebase --abort"
+        self.agent.shell(self.random.choice([":", ":", commit, rebase]))
+        history = self.agent.shell("git log -p --text --format=").encode().splitlines()
+        self.seen_by_agent |= {line for _, line in before} | {line[1:] for line in history}
 
     def act(self):
         """Let the checkout's owner work, and sometimes undo work."""
         commit = "git add -A; git commit -qm mine --allow-empty"
-        revert = "git revert --no-edit HEAD >/dev/null 2>&1 || :"
-        match self.random.choice(["edit", "edit", "commit", "commit", "revert", "stash", "nothing"]):
-            case "edit":
-                self.edit(self.owner)
-            case "commit":
-                self.edit(self.owner)
-                self.owner.shell(commit)
-            case "revert":
-                is_clean = not self.owner.shell("git status --porcelain")
-                has_commit = len(self.owner.shell("git rev-list HEAD").split()) > 1
-                self.owner.shell(revert if is_clean and has_commit else f"{commit}; {revert}")
-            case "stash":
-                self.owner.shell("git stash -qu" + self.random.choice(["", "; git stash pop -q 2>/dev/null || :"]))
+        path = self.random.choice(sorted(read_files(self.owner.cwd)) or ["none"])
+        scripts = {
+            "edit": ":",
+            "edit and commit": commit,
+            "commit": commit,
+            "revert": f"{commit}; git revert --no-edit HEAD >/dev/null 2>&1 || :",
+            "stash": "git stash -qu",
+            "stash and pop": "git stash -qu; git stash pop -q >/dev/null 2>&1 || git reset -q --hard",
+            "reset": "git reset -q --hard",
+            "drop": "git reset -q --hard HEAD~ 2>/dev/null || :",
+            "restore": f"git checkout -q -- {path} 2>/dev/null || rm -f {path}",
+            "rename": f"[ ! -f {path} ] || mv {path} renamed{next(self.numbers)}",
+        }
+        action = self.random.choice(["edit", "edit", *scripts])
+        if action.startswith("edit"):
+            self.edit(self.owner, "owner")
+        self.owner.shell(scripts[action])
+        self.remove_copies()
+
+    def remove_copies(self):
+        """Remove a renamed file whose original has returned, because each fact must have one place."""
+        files = {path: content.partition(b"\n")[0] for path, (_, content) in read_files(self.owner.cwd).items()}
+        for path in sorted(files, key=lambda each: not each.startswith("renamed")):
+            if [*files.values()].count(files[path]) > 1:
+                (self.owner.cwd / path).unlink()
+                del files[path]
 
     def resolve(self, side):
-        for path in side.cwd.glob("[a-f]*"):
-            path.write_bytes(MARKER.sub(b"", path.read_bytes()))
+        for name, (_, content) in read_files(side.cwd).items():
+            path = side.cwd / name
+            _ = path.unlink() if "~" in name or name.endswith(".kid") else path.write_bytes(MARKER.sub(b"", content))
 
     def apply(self):
-        before = read_files(self.owner.cwd)
-        while self.applied and self.applied[-1].own_files.isdisjoint(before):
-            self.applied.pop()
-        earlier = [self.find_applied()] if self.applied else []
+        files, before = read_files(self.owner.cwd), read_facts(self.owner)
+        earlier = [self.find_applied()] if self.last else []
         theirs = self.oracle.commit(self.agent, *self.list_parents(self.agent), *earlier)
         ours = self.oracle.commit(self.owner, *self.list_parents(self.owner), *earlier)
-        expected, conflicts = self.oracle.merge(ours, theirs)
-        written, reported_conflicts, undone = self.merge()
+        report = self.merge(MergeStart.COUNTED)
         after = read_files(self.owner.cwd)
-        assert normalize(after) == normalize(expected)
-        assert (written - conflicts, reported_conflicts) == (list_changed(before, after) - conflicts, conflicts)
-        assert {name for each in self.applied for name in each.own_files}.difference(after) <= undone
-        self.applied.append(
-            Applied(theirs, {name for name in after.keys() - before if name.startswith("turn-")}, conflicts)
-        )
+        assert self.omit_conflicts(report.written, report) == self.omit_conflicts(list_changed(files, after), report)
+        if not (report.brought_back and earlier):
+            expected, _ = self.oracle.merge(ours, theirs)
+            assert omit_displaced(normalize(after)) == omit_displaced(normalize(expected))
+        self.check_report(report, before)
+        self.check_commands(report, before)
+        self.last, self.applied_facts = theirs, {*self.added, *((fact,) for fact in self.removed)}
+        self.conflicted |= report.conflicts
         self.resolve(self.owner)
 
+    def check_report(self, report, before):
+        missing = self.find_missing(report)
+        assert {fact for fact, paths in missing.items() if paths.isdisjoint(report.left_out)} <= self.named
+        assert [fact for fact, paths in self.find_back(report, before).items() if not paths & report.brought_back] == []
+        own = {line for _, line in before if line.startswith(b"owner")} - self.seen_by_agent
+        assert own <= {line for _, line in read_facts(self.owner)}
+        self.named = set(missing)
+
+    def check_commands(self, report, before):
+        if report.left_out:
+            restore = self.save()
+            if report.conflicts and report.written:
+                self.undo()
+            assert self.find_missing(self.merge(MergeStart.BASE)) == {}
+            restore()
+        if report.brought_back:
+            restore = self.save()
+            assert self.find_back(self.keep_out(report), before) == {}
+            restore()
+
+    def find_missing(self, report):
+        """Return the possible paths of each fact of the session's work that the checkout lacks, outside conflicts."""
+        has = read_facts(self.owner)
+        added, removed = self.list_owed()
+        return self.locate([*(added - has.keys()), *(removed & has.keys())], report, has)
+
+    def find_back(self, report, before):
+        """Return the same for the facts of the last applied version that the checkout has got again."""
+        has = read_facts(self.owner)
+        added, removed = self.list_owed()
+        facts = [fact for fact in added & has.keys() - before.keys() if fact in self.applied_facts]
+        facts += [fact for fact in removed & before.keys() - has.keys() if (fact,) in self.applied_facts]
+        return self.locate(facts, report, before | has)
+
+    def locate(self, facts, report, has):
+        found = {}
+        for fact in facts:
+            paths = {path for (name, _), path in has.items() if name == fact[0]} | {(self.added | self.removed)[fact]}
+            if self.omit_conflicts(paths, report) == paths:
+                found[fact] = paths
+        return found
+
+    def omit_conflicts(self, paths, report):
+        """Return the paths that are not in conflict, as a file, below one or beside one that a folder displaces."""
+        return {
+            path
+            for path in paths
+            if not any(f"{path}/".startswith((f"{each}/", f"{each}~")) for each in report.conflicts)
+        }
+
+    def save(self):
+        """Return a function that brings the checkout and its records back."""
+
+        def restore():
+            for path, copy in copies.items():
+                shutil.rmtree(path)
+                copy.rename(path)
+
+        paths = (self.owner.cwd, self.owner.root / "home")
+        copies = {each: shutil.copytree(each, self.root / f"copy-{each.name}", symlinks=True) for each in paths}
+        return restore
+
+    def undo(self):
+        with open_checkout(self.owner.cwd) as checkout:
+            checkout.undo(None)
+
     def find_applied(self):
-        return self.applied[-1].commit
+        return self.last
 
 
-def normalize(files):
-    """Return the files without the labels of their conflict markers."""
-    return {name: MARKER.sub(rb"\1\n", content) for name, (_, content) in files.items()}
+def omit_displaced(files):
+    """Return the files without those that a folder has displaced, whose names have a side's label."""
+    return {name: content for name, content in files.items() if "~" not in name}
 
 
 class UserMachine(Machine):
@@ -163,18 +250,26 @@ class UserMachine(Machine):
     def turn(self):
         self.session.work(self.work)
 
+    def list_owed(self):
+        """A rebase can take the owner's edits of applied work into the session."""
+        has = read_facts(self.agent).keys()
+        return self.added.keys() & has, self.removed.keys() - has
+
     def list_parents(self, side):
         return side.shell("git rev-parse HEAD").split()
 
     def find_applied(self):
         shared = self.owner.shell("git merge-base HEAD oah/ses_1").strip()
-        return self.oracle.absorb(
-            self.applied[-1].commit, shared, set().union(*(each.conflicts for each in self.applied))
-        )
+        return self.oracle.absorb(self.last, shared, self.conflicted)
 
-    def merge(self):
-        outcome = self.session.apply()
-        return list_names(outcome.files), set(outcome.conflicts), set(outcome.undone)
+    def merge(self, start):
+        report = self.session.apply(start=start)
+        return Report(list_names(report.files), set(report.conflicts), set(report.undone), set(report.restored))
+
+    def keep_out(self, report):
+        if report.written:
+            self.undo()
+        return self.merge(MergeStart.LAST)
 
 
 class LeadMachine(Machine):
@@ -184,24 +279,28 @@ class LeadMachine(Machine):
         super().__init__(root, seed)
         self.pair = Pair(root, self.repository)
         self.owner, self.agent = self.pair.lead, self.pair.kid
-        self.tree = self.task = None
-
-    def run(self, rounds):
-        super().run(rounds)
-        self.apply()
-        for _ in range(2):
-            self.check_git_command()
+        self.tree = self.task = self.first_task = None
+        self.whole = Side(root, "whole")
+        self.in_whole_change = set()
 
     def turn(self):
-        has_task = self.task is None or self.random.random() < 0.5
-        if has_task and (tree := self.pair.offer()["tree"]) != self.tree:
-            self.tree, self.task, self.applied = tree, self.oracle.commit(self.owner), []
+        if self.task is None or self.random.random() < 0.5:
+            files = self.pair.offer()
+            if files["tree"] != self.tree or {*files["merge_bases"].values()} - {self.tree}:
+                self.tree, self.task, self.last = files["tree"], self.oracle.commit(self.owner), None
         self.pair.work(self.work)
+        self.first_task = self.first_task or self.task
+        patch = self.pair.blobs.get(self.pair.whole.blob) if self.pair.whole.blob else b""
+        (self.root / "patch").write_bytes(patch)
+        self.whole.shell(f"rm -rf ./*; git -C {self.oracle.side.cwd} archive {self.first_task} | tar -x")
+        self.in_whole_change.update(read_facts(self.whole))
+        self.whole.shell(f"git apply --allow-empty --whitespace=nowarn {self.root}/patch")
+        self.in_whole_change.update(read_facts(self.whole))
 
     def check_git_command(self):
         """Let the child run a git command. The lead's work must survive its apply, or a warning must name the file."""
         self.owner.shell("echo draft >> draft")
-        self.edit(self.owner)
+        self.edit(self.owner, "owner", EDITS[:-1])
         commands = [
             "stash -qu",
             "reset -q --hard",
@@ -216,15 +315,31 @@ class LeadMachine(Machine):
         assert list_changed(before, read_files(self.owner.cwd)) == {fix, *self.pair.activity.removed}
         assert not self.pair.activity.removed or not self.pair.activity.restored
 
+    def list_owed(self):
+        """A child's whole change has its own edits only, except where it has built on those of its lead."""
+        has = read_facts(self.whole).keys()
+        return self.added.keys() & has, self.removed.keys() & self.in_whole_change - has
+
     def list_parents(self, _side):
         return [self.task]
 
-    def merge(self):
-        merge = self.pair.apply()
-        return set(merge["merged"]), set(merge["conflicts"]), set(merge["reworked"])
+    def merge(self, start):
+        merge = self.pair.apply(start=start)
+        return Report(*(set(merge[name]) for name in ("merged", "conflicts", "reworked", "restored")))
+
+    def keep_out(self, _report):
+        return self.merge(MergeStart.LAST)
 
 
 @pytest.mark.parametrize("seed", [*range(2), *(pytest.param(each, marks=pytest.mark.release) for each in range(2, 40))])
 @pytest.mark.parametrize("machine", [UserMachine, LeadMachine])
-def test_apply_gives_what_git_merge_gives(tmp_path, machine, seed):
+def test_apply_names_all_work_that_it_leaves_out_or_brings_back(tmp_path, machine, seed):
     machine(tmp_path, seed).run(5)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.release) for each in range(1, 20))])
+def test_leads_work_survives_a_childs_git_commands_or_is_named(tmp_path, seed):
+    machine = LeadMachine(tmp_path, seed)
+    for _ in range(4):
+        machine.act()
+        machine.check_git_command()

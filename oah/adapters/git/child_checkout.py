@@ -86,7 +86,9 @@ class ChildCheckout:
         delivery = self._update(files, start)
         parents = ("-p", own, "-p", self._commit_delivered(files["tree"])) if own else ()
         ref = name_task_ref(self.run.session_id) if start else name_start_ref(self.run.session_id)
-        since = taken.get("since") if start in ("", files["tree"]) else self.run.id
+        # The lead can have the same files as before, because it has reverted an apply. The child loses that work too.
+        is_same_series = start in ("", files["tree"]) and self._find_merge_base(files, start) == start
+        since = taken.get("since") if is_same_series else self.run.id
         record = json.dumps({"blob": files["blob"], "run": self.run.id, "since": since, "delivery": asdict(delivery)})
         with self.open_staging() as staging:
             staging.call("mark_start", ref, files["tree"], *parents, stdin=record.encode())
@@ -143,12 +145,16 @@ class ChildCheckout:
         refs: list[tuple[str, ...]] = [("copy_refs", directory)] if directory else []
         return [*refs, ("mkdir", "-p", "--", files["directory"])] if files["directory"] else refs
 
+    def _find_merge_base(self, files: SharedFiles, start: str) -> str:
+        """Return the child's last version that the lead has applied, or else the tree at which its task started."""
+        return files.get("merge_bases", {}).get(f"{self.name} {start}", start)
+
     def _update(self, files: SharedFiles, start: str) -> Delivery:
         tree = files["tree"]
         sparse = None if self.is_clone else files.get("sparse")
         merge = _Merge()
         if start:
-            base = files.get("merge_bases", {}).get(f"{self.name} {start}", start)
+            base = self._find_merge_base(files, start)
             with self.open_staging() as staging:
                 staging.skip_downloads()
                 merge = self._merge(Trees(staging), staging.stage(), base, tree, is_sparse=sparse is not None)

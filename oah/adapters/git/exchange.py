@@ -4,7 +4,7 @@ With each task, the child gets a git pack with the lead's commit and files. The 
 files. To *apply* a child's change is to merge that patch into the lead's files.
 
 The checkout's journal records each apply. The lead's home has a copy of the last record, which a snapshot takes to
-another host, and which release 0.9.0 reads after a rollback.
+another host, and which release 0.10.0 reads after a rollback.
 """
 
 from __future__ import annotations
@@ -20,17 +20,19 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.git.apply import ApplyRequest, ApplyTarget, MergePlan
+from oah.adapters.git.apply import ApplyTarget
+from oah.adapters.git.apply_findings import Findings
 from oah.adapters.git.child_checkout import ChildCheckout
 from oah.adapters.git.diffs import GitChanges, find_top
 from oah.adapters.git.legacy_applies import decode_lead_record, encode_lead_record
+from oah.adapters.git.merge_plan import ApplyRequest, MergePlan
 from oah.adapters.git.staging import Staging, read_blob
 from oah.adapters.git.trees import Trees, join_paths, list_names, show_path
 from oah.adapters.homes.layout import resolve_path
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.applies import WHOLE, ApplyRecord, SessionPatch, order_steps
+from oah.core.model.sessions.applies import WHOLE, ApplyRecord, MergeStart, SessionPatch, order_records
 from oah.core.model.sessions.delegation import LEAD, Child, Delivery, GitActivity, Merge, SharedFiles, SparsePatterns
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import shared_files_key
@@ -149,8 +151,11 @@ class GitExchange:
             for child, plan in self._plan_all(checkout, children) if checkout else ():
                 if plan.kept:
                     files["merge_bases"][f"{child.name} {plan.base}"] = plan.start
-                files["reworked"][child.name] = list(map(show_path, plan.list_undone()))
-                files["reverted"][child.name] = list(map(show_path, plan.list_dropped()))
+                    # Only the plan's own commands can read the objects of its records.
+                    staging.call("g", "unpack-objects", "-q", stdin=plan.pack_start())
+                findings = Findings(plan)
+                files["reworked"][child.name] = list(map(show_path, findings.list_undone(repeats=False)))
+                files["reverted"][child.name] = list(map(show_path, findings.list_restored()))
             files["starts_in_directory"] = True
             _describe_shape(staging, files)
             if self._session.repository is None:
@@ -196,19 +201,21 @@ class GitExchange:
             self._config.blobs.put(files["blob"], pack)
         return True
 
-    def apply(self, child: Child, forbids: Callable[[str], bool], *, from_base: bool = False) -> Merge:
+    def apply(self, child: Child, forbids: Callable[[str], bool], start: MergeStart = MergeStart.COUNTED) -> Merge:
         """See `FileExchange`."""
         with self._open() as staging:
             checkout = ApplyTarget(staging.isolate())
-            request = self._build_request(checkout, child, from_base=from_base)
+            if start is MergeStart.LAST:
+                _undo_restoring_apply(checkout, child)
+            request = self._build_request(checkout, child, start)
             # The child has edited these files without their filter, for example as ciphertext.
             paths = join_paths(list_names(split_patch(request.changes[request.series].patch)))
             converted = set(checkout.trees.list_paths("list_converting", stdin=paths))
             outcome = checkout.apply(replace(request, forbids=lambda path: path in converted or forbids(path)))
         with suppress(OSError):  # The files have changed, and the journal has recorded that.
             self._locate_copy(child.session.id).replace(encode_lead_record(child, outcome))
-        merge = summarize_merge(outcome, reverted=workplace.list_reverted(child))
-        return {**merge, "notes": [show_path(checkout.recovery)]} if checkout.recovery else merge
+        merge = summarize_merge(outcome, reverted=() if start is MergeStart.LAST else workplace.list_reverted(child))
+        return {**merge, "notes": [*merge["notes"], show_path(checkout.recovery)]} if checkout.recovery else merge
 
     def find_applied(self, children: Sequence[Child], *, inspects: bool) -> dict[SessionId, str]:
         """See `FileExchange`."""
@@ -239,8 +246,8 @@ class GitExchange:
 
     def _find_recorded(self, checkout: ApplyTarget, child: Child) -> SessionPatch | None:
         series = workplace.name_series(child)
-        steps = checkout.read_steps(child.session.id)
-        ordered = order_steps(steps, self._read_legacy(child, has_journal=bool(steps)))
+        records = checkout.read_records(child.session.id)
+        ordered = order_records(records, self._read_legacy(child, has_journal=bool(records)))
         return next((each.changes[series] for each in reversed(ordered) if series in each.changes), None)
 
     def _plan_all(self, checkout: ApplyTarget, children: Sequence[Child]) -> Iterator[tuple[Child, MergePlan]]:
@@ -253,21 +260,22 @@ class GitExchange:
             if may_be_applied and None not in map(self._config.blobs.size, blobs):
                 yield child, checkout.plan(self._build_request(checkout, child))
 
-    def _build_request(self, checkout: ApplyTarget, child: Child, *, from_base: bool = False) -> ApplyRequest:
+    def _build_request(
+        self, checkout: ApplyTarget, child: Child, start: MergeStart = MergeStart.COUNTED
+    ) -> ApplyRequest:
         later = workplace.name_series(child)
-        series = WHOLE if from_base else later
+        series = WHOLE if start is MergeStart.BASE else later
         changes = {series: self._load_change(checkout, child, is_whole=series != later)}
-        for other, summary in ((WHOLE, child.whole_change), (later, child.change)):
-            patch = self._config.blobs.get(summary.blob) if other not in changes and summary and summary.blob else None
-            if summary is not None and patch is not None:
-                changes[other] = SessionPatch(patch=patch, digest=summary.digest or "", base=summary.base)
+        for other in {WHOLE, later} - {series}:
+            with suppress(OahError):  # Retention may have removed the files of the first task.
+                changes[other] = self._load_change(checkout, child, is_whole=other != later)
         return ApplyRequest(
             session_id=child.session.id,
             changes=changes,
             series=series,
             labels=("yours", child.name),
-            from_base=from_base,
-            legacy=self._read_legacy(child, has_journal=bool(checkout.read_steps(child.session.id))),
+            start=start,
+            legacy=self._read_legacy(child, has_journal=bool(checkout.read_records(child.session.id))),
         )
 
     def _load_change(self, checkout: ApplyTarget, child: Child, *, is_whole: bool) -> SessionPatch:
@@ -285,7 +293,7 @@ class GitExchange:
     def _read_legacy(self, child: Child, *, has_journal: bool) -> list[ApplyRecord]:
         """Return the record in the lead's home, unless it is only a copy of the journal's."""
         record, patch = self._read_copy(child.session.id)
-        if not record or (has_journal and record.get("is_copy")):
+        if not record or (has_journal and (record.get("is_copy") or record.get("is_journal_copy"))):
             return []
         if isinstance(key := record.get("blob"), str) and key:
             patch = self._config.blobs.get(key) or b""
@@ -308,6 +316,14 @@ class GitExchange:
             return dict(json.loads(header)), patch
         except (FileNotFoundError, TypeError, ValueError):
             return {}, b""
+
+
+def _undo_restoring_apply(checkout: ApplyTarget, child: Child) -> None:
+    """Take back the apply of a child's current change if it has brought earlier work back. A lead has no other undo."""
+    digests = {each.digest for each in (child.change, child.whole_change) if each}
+    for last in checkout.read_records(child.session.id)[-1:]:
+        if last.restored and any(each.digest in digests for each in last.changes.values()):
+            checkout.undo(child.session.id)
 
 
 def _describe_shape(staging: Staging, files: SharedFiles) -> None:

@@ -33,12 +33,12 @@ _FILE_MODE = "100644"
 def read_command_records(
     trees: Trees, directory: str, session_id: str, changes: Mapping[str, SessionPatch]
 ) -> list[ApplyRecord]:
-    """Convert a session's records into steps. `changes` has the session's newest change in each series."""
+    """Convert a session's records. `changes` has the session's newest change in each series."""
     stems = {series: session_id + "-unapplied" * (series != WHOLE) for series in changes}
     names = [f"{stem}.{end}" for stem in stems.values() for end in ("patch", "json", "sources")]
     files = trees.shell.operate(journal.read_files, directory, [*names, f"{session_id}.digest"])
     digest = files.get(f"{session_id}.digest", b"").decode(errors="replace")
-    steps = []
+    records = []
     for series, stem in stems.items():
         if (effect := files.get(f"{stem}.patch")) is None:
             continue
@@ -50,16 +50,19 @@ def read_command_records(
             current = {each.path: each for each in split_patch(changes[series].patch)}
             results = _read_results(files, stem, current, parts)
             applied = {series: SessionPatch(patch=b"".join(_rebuild(trees, results, current, parts)))}
-        steps.append(ApplyRecord(name=name, changes=applied, before=_read_before(trees, parts)))
-    return steps
+        records.append(ApplyRecord(name=name, changes=applied, before=_read_before(trees, parts)))
+    return records
 
 
 def encode_lead_record(child: Child, outcome: ApplyReport) -> bytes:
-    """Return the record of an apply in the format of release 0.9.0."""
+    """Return the record of an apply in the format of release 0.9.0.
+
+    Release 0.10.0 cannot read the journal's trees after a rollback. It uses this record if that lacks `is_copy`.
+    """
     change = child.change or DiffSummary()
     missing = "000000 " + "0" * len(change.base or "")
     record = {
-        "is_copy": True,
+        "is_journal_copy": True,
         "part": change.digest,
         "digest": child.whole_change and child.whole_change.digest,
         "base": change.base,
@@ -74,7 +77,7 @@ def encode_lead_record(child: Child, outcome: ApplyReport) -> bytes:
 
 
 def decode_lead_record(child: Child, record: Mapping[str, Any], patch: bytes) -> list[ApplyRecord]:
-    """Return the step for a lead's record with its patch, unless a later task has started from newer files."""
+    """Convert a lead's record with its patch, unless a later task has started from newer files."""
     digest = record.get("part", record.get("digest"))
     # The lead can edit its record, and must not read another blob through it.
     is_trusted = hashlib.sha256(patch).hexdigest() == digest if "part" in record else bool(digest)

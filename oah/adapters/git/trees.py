@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import io
 import os
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Protocol, TypeVar
+from typing import Literal, Protocol, TypeVar
 
+from oah.adapters.git.command import describe_output
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.core.policy.delegation.merges import list_kept
+from oah.core.policy.sessions.missing_work import Content
 
 T = TypeVar("T")
 
 SUBMODULE = "160000 "
 """The start of a submodule's entry."""
+_LABELS = ("ours", "theirs")
 _MAX_ARGUMENTS = 200
 _NAME = re.compile(r"[0-9a-f]{4,64}|HEAD")
 
@@ -44,10 +48,14 @@ class Shell(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Merged:
-    """The result of a merge. The tree has the conflicting files as git would leave them in a working tree."""
+    """The result of a merge. The tree has the conflicting files as git would leave them in a working tree.
+
+    `errors` has the error output of the repository's merge drivers.
+    """
 
     tree: str
     conflicts: frozenset[str] = frozenset()
+    errors: str = ""
 
 
 class Trees:
@@ -56,6 +64,8 @@ class Trees:
     def __init__(self, shell: Shell) -> None:
         self.shell = shell
         self._differences: dict[tuple[str, str], dict[str, tuple[str, str]]] = {}
+        self._merges: dict[tuple[str, ...], Merged] = {}
+        self._lines: dict[str, list[bytes]] = {}
 
     @cached_property
     def empty(self) -> str:
@@ -131,13 +141,43 @@ class Trees:
         """Merge two trees as `git merge` would. Several bases must be commits."""
         return self._merge_any_endings(bases, ours, theirs, labels, "")
 
-    def merge_preferring_theirs(self, bases: Sequence[str], ours: str, theirs: str) -> Merged:
-        """Merge as `git merge -X theirs` would. A file that one side has deleted is still a conflict."""
-        return self._merge_any_endings(bases, ours, theirs, ("ours", "theirs"), "theirs")
+    def settle(
+        self, bases: Sequence[str], ours: str, theirs: str, winner: Literal["ours", "theirs"], *, manner: str = ""
+    ) -> Merged:
+        """Merge two trees, and give each conflict to one side. The result still names the files that had one.
+
+        With the manner "plain", no merge driver is used.
+        """
+        merged = self._merge_any_endings(bases, ours, theirs, _LABELS, manner)
+        if not merged.conflicts:
+            return merged
+        won = self._merge(ours, theirs, _LABELS, f"{manner} {winner}", bases)
+        # Git gives only lines to a side. A conflict about a whole file remains.
+        settled = self.take(won.tree, ours if winner == "ours" else theirs, won.conflicts)
+        return Merged(self.take(merged.tree, settled, merged.conflicts), merged.conflicts)
+
+    def take(self, tree: str, source: str, conflicts: Collection[str]) -> str:
+        """Return a tree with another tree's version of some conflicting paths.
+
+        That includes the files below such a path, and a file that a merge has moved out of a directory's way.
+        """
+        differences = self.compare(tree, source) if conflicts else {}
+        return self.edit(tree, {path: new for path, (_, new) in differences.items() if _is_among(path, conflicts)})
+
+    def read_contents(self, entries: Iterable[str]) -> dict[str, Content]:
+        """Return the content of each entry. That of a submodule, or of an object that is missing, is its ID."""
+        wanted = set(entries)
+        names = sorted({each[7:] for each in wanted if each and not each.startswith(SUBMODULE)} - self._lines.keys())
+        request = "".join(f"{name}\n" for name in names).encode()
+        output = io.BytesIO(self.shell.call("g", "cat-file", "--batch", stdin=request) if names else b"")
+        for name in names:
+            if (size := output.readline().split()[-1]).isdigit():
+                self._lines[name] = output.read(int(size) + 1)[:-1].splitlines(keepends=True)
+        return {each: Content(each[:6], self._lines.get(each[7:], each[7:].encode().split())) for each in wanted}
 
     def revert(self, tree: str, old: str, new: str) -> Merged:
         """Take the change from `old` to `new` out of a tree. A merge driver could hide a conflict, so none is used."""
-        return self._merge_any_endings([new], tree, old, ("ours", "theirs"), "plain")
+        return self._merge_any_endings([new], tree, old, _LABELS, "plain")
 
     def list_kept(self, old: str, new: str, later: str) -> set[str]:
         """Return the files in which the tree `later` still has a line that the change from `old` to `new` has added."""
@@ -170,16 +210,18 @@ class Trees:
         again = self._merge(ours, theirs, labels, f"{manner} renormalize", bases)
         differences = self.compare(merged.tree, again.tree)
         cured = {path: differences[path][1] for path in merged.conflicts - again.conflicts if path in differences}
-        return Merged(self.edit(merged.tree, cured), merged.conflicts.difference(cured))
+        return Merged(self.edit(merged.tree, cured), merged.conflicts.difference(cured), merged.errors)
 
     def _merge(self, ours: str, theirs: str, labels: tuple[str, str], manner: str, bases: Sequence[str]) -> Merged:
-        output = self.shell.call("merge_trees", ours, theirs, *labels, manner, *bases)
-        tree, _, listing = os.fsdecode(output).partition("\n")
-        paths = (each.partition("\t")[2] for each in listing.split("\0")[:-1])
-        # A file that a directory displaces gets its side's label. Only newer versions of git list it under that name.
-        return Merged(
-            tree, frozenset(each.removesuffix(f"~{labels[0]}").removesuffix(f"~{labels[1]}") for each in paths)
-        )
+        words = ("merge_trees", ours, theirs, *labels, manner, *bases)
+        if words not in self._merges:
+            tree, _, rest = os.fsdecode(self.shell.call(*words)).partition("\n")
+            *listing, errors = rest.split("\0")
+            paths = (each.partition("\t")[2] for each in listing)
+            # A file that a directory displaces gets its side's label. Only newer versions of git list that name.
+            conflicts = frozenset(each.removesuffix(f"~{labels[0]}").removesuffix(f"~{labels[1]}") for each in paths)
+            self._merges[words] = Merged(tree, conflicts, describe_output(os.fsencode(errors)))
+        return self._merges[words]
 
     def _read(self, *words: str, stdin: bytes = b"", tolerate: tuple[int, ...] = ()) -> str:
         return self.shell.call(*words, stdin=stdin, tolerate=tolerate).decode(errors="replace").strip()
@@ -198,6 +240,12 @@ def show_path(path: str) -> str:
 def list_names(parts: Iterable[FilePatch]) -> set[str]:
     """Return the old and the new path of each file of a patch, as the file system spells them."""
     return {os.fsdecode(name) for each in parts for name in each.raw_paths}
+
+
+def _is_among(path: str, conflicts: Collection[str]) -> bool:
+    parts = path.split("/")
+    names = (path.rpartition("~")[0], *("/".join(parts[:depth]) for depth in range(1, len(parts) + 1)))
+    return any(name in conflicts for name in names)
 
 
 def _name_entry(mode: str, object_id: str) -> str:

@@ -1,10 +1,11 @@
-"""Rebuild the versions of a session's files from their patches, as trees and commits in a checkout's repository."""
+"""Rebuild the versions of a session's files, as trees and commits in a checkout's repository."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 
 from oah.adapters.git.trees import SUBMODULE, Trees, list_names
 from oah.adapters.git.working_files import WorkingFiles
@@ -40,24 +41,69 @@ class Versions:
         self._trees = trees
         self._newest = newest
         changes = (*earlier, newest)
-        self._bases = trees.resolve((each.base for each in changes), "tree")
+        self._stored = trees.resolve((name for each in changes for name in (each.base, each.tree)), "tree")
         self._commits = trees.resolve(
             ("HEAD", *(name for each in changes for name in (each.base, each.head))), "commit"
         )
-        self._built: dict[tuple[str | None, bytes], Version] = {}
-        self.base = self._bases.get(newest.base or "") or self._guess_base(changes, before)
+        self._built: dict[tuple[str | None, str | bytes], Version] = {}
+        self._forks: dict[tuple[str, ...], list[str]] = {}
+        self.base = self._stored.get(newest.base or "") or self._guess_base(changes, before)
+
+    @property
+    def base_commit(self) -> str | None:
+        """The commit from which the newest change starts, if the repository has it."""
+        return self._commits.get(self._newest.base or "")
 
     def build(self, change: SessionPatch, keeps: Callable[[FilePatch], bool] = lambda _: True) -> Version:
-        """Return a change's version, with only the files that `keeps` accepts. Raises Conflict."""
+        """Return a change's version, with only the files of its patch that `keeps` accepts. Raises Conflict."""
         parts = [each for each in split_patch(change.patch) if keeps(each)]
-        key = (change.base, b"".join(each.text for each in parts))
+        key = (change.base, change.tree or b"".join(each.text for each in parts))
         if key not in self._built:
-            base = self.base if change is self._newest else self._find_base(change, parts)
-            try:
-                self._built[key] = Version(base, self._trees.patch(base, parts))
-            except OahError as error:
-                raise Conflict(error.message, hint=_FETCH) from error
+            self._built[key] = self._load(change) if change.tree else self._patch(change, parts)
         return self._built[key]
+
+    def lift(self, change: SessionPatch | None) -> str:
+        """Return an earlier change's tree, or else the base, with the commits that both sides have got since."""
+        tree = self.base if change is None else self.build(change).tree
+        parents = (change and self._list_parents(change)) or [*filter(None, [self.base_commit])]
+        for shared in self._shared:
+            forks = [shared] if shared in parents else self._find_forks(shared, parents)
+            if forks and forks != [shared]:
+                tree = self._trees.settle(forks, tree, self._trees.resolve([shared], "tree")[shared], "theirs").tree
+        return tree
+
+    @cached_property
+    def _shared(self) -> list[str]:
+        """The newest commits that the session has in common with the checkout, which counts as having its base."""
+        if self.base_commit is None:
+            return []
+        head = self._commits.get(self._newest.head or "", self.base_commit)
+        if head == self.base_commit or "HEAD" not in self._commits:
+            return [self.base_commit]
+        return self._find_forks(head, [self._commits["HEAD"], self.base_commit])
+
+    def _find_forks(self, commit: str, others: Sequence[str]) -> list[str]:
+        key = (commit, *others)
+        if key not in self._forks:
+            self._forks[key] = self._trees.find_merge_bases(commit, others)
+        return self._forks[key]
+
+    def _patch(self, change: SessionPatch, parts: Sequence[FilePatch]) -> Version:
+        base = self.base if change is self._newest else self._find_base(change, parts)
+        try:
+            return Version(base, self._trees.patch(base, parts))
+        except OahError as error:
+            raise Conflict(error.message, hint=_FETCH) from error
+
+    def _load(self, change: SessionPatch) -> Version:
+        """Return a version that is stored as a tree. If the newest base is put together, it is moved onto that base."""
+        base, tree = (self._stored.get(each or "") for each in (change.base, change.tree))
+        if not (base and tree):
+            raise Conflict("the repository no longer has the files of an earlier apply")
+        if self._newest.base in self._stored:
+            return Version(base, tree)
+        sides = self._trees.compare(base, tree).items()
+        return Version(*(self._trees.edit(self.base, {path: each[side] for path, each in sides}) for side in (0, 1)))
 
     def find_merge_bases(
         self, newest: Version, applied: tuple[SessionPatch, Version] | None, conflicts: Collection[str]
@@ -76,20 +122,6 @@ class Versions:
         theirs = self._trees.commit(newest.tree, [*self._list_parents(self._newest), *shared])
         return self._trees.find_merge_bases(theirs, [*filter(None, [self._commits.get("HEAD")]), *shared])
 
-    def find_origin(self, change: SessionPatch, earlier: SessionPatch | None) -> str:
-        """Return the files that a change has in common with the checkout, if only an earlier change was applied.
-
-        These are the files of that change or else of the base, plus the commits that both sides have got since.
-        """
-        tree = self.build(change).base if earlier is None else self.build(earlier).tree
-        parents = self._list_parents(change)
-        if not (parents and "HEAD" in self._commits):
-            return tree
-        had = (earlier and self._list_parents(earlier)) or parents[-1:]
-        shared = self._trees.find_merge_bases(parents[0], [self._commits["HEAD"], *had])[:1]
-        bases = self._trees.find_merge_bases(shared[0], had) if shared else []
-        return self._trees.merge(bases, tree, shared[0], ("ours", "theirs")).tree if bases else tree
-
     def _absorb_edits(self, applied: str, parents: Sequence[str], conflicts: Collection[str]) -> str:
         """Return an applied tree with the edits of it that the session has taken from the checkout, as by a rebase.
 
@@ -101,26 +133,20 @@ class Versions:
         shared = self._trees.find_merge_bases(self._commits[self._newest.head], [self._commits["HEAD"]])[:1]
         if not shared or not (bases := self._trees.find_merge_bases(shared[0], parents)) or bases == shared:
             return applied
-        edited = self._trees.merge(bases, applied, shared[0], ("ours", "theirs")).conflicts.difference(conflicts)
-        if not edited:
-            return applied
-        merged = self._trees.merge_preferring_theirs(bases, applied, shared[0])
-        won, whole = self._trees.list_entries(merged.tree), self._trees.list_entries(shared[0])
-        return self._trees.edit(
-            applied, {path: (whole if path in merged.conflicts else won).get(path, "") for path in edited}
-        )
+        merged = self._trees.settle(bases, applied, shared[0], "theirs")
+        return self._trees.take(applied, merged.tree, merged.conflicts.difference(conflicts))
 
     def _list_parents(self, change: SessionPatch) -> list[str]:
         names = (change.head, change.base) if change.base in self._commits else ()
         return [self._commits[name] for name in names if name in self._commits]
 
     def _find_base(self, change: SessionPatch, parts: Sequence[FilePatch]) -> str:
-        is_exact = change.base in self._bases and self._newest.base in self._bases
-        return self._bases[change.base or ""] if is_exact else self._restore_sources(self.base, parts)
+        is_exact = change.base in self._stored and self._newest.base in self._stored
+        return self._stored[change.base or ""] if is_exact else self._restore_sources(self.base, parts)
 
     def _guess_base(self, changes: Sequence[SessionPatch], before: Mapping[str, str]) -> str:
         patches = [split_patch(each.patch) for each in changes]
-        known = [self._bases[each.base] for each in changes if each.base in self._bases]
+        known = [self._stored[each.base] for each in changes if each.base in self._stored]
         tree = known[-1] if known else self._read_originals([each for parts in patches for each in parts], before)
         for parts in patches[-2:]:
             tree = self._restore_sources(tree, parts)

@@ -34,6 +34,7 @@ class _Listed(TypedDict):
     project_exists: bool
     data_dir: str
     size_bytes: int
+    apply_records_bytes: int
 
 
 @click.group()
@@ -51,7 +52,10 @@ def path() -> None:
 @data.command("list")
 @json_option
 def list_(*, as_json: bool) -> None:
-    """List the projects with data in your state directory."""
+    """List the projects with data in your state directory.
+
+    The size includes the records of applies in the project's git directory.
+    """
     items = [_describe(record) for record in list_records() if record.data_dir.is_dir()]
     columns = (("ID", field("id")), ("SIZE", _format_size), ("PROJECT", _format_project))
     print_list(items, columns, as_json=as_json)
@@ -121,22 +125,30 @@ def _select(data_id: str | None) -> tuple[Path, ProjectRecord]:
 
 
 def _describe(record: ProjectRecord) -> _Listed:
-    size = 0
-    for parent, _, names in os.walk(record.data_dir):
-        for name in names:
-            with suppress(OSError):
-                size += os.lstat(os.path.join(parent, name)).st_size
+    from oah.cli.repositories.apply_records import find_record_directories
+
+    applies = sum(map(_measure, find_record_directories([Path(record.project)])))
     return {
         "id": record.id,
         "project": record.project,
         "project_exists": record.has_project(),
         "data_dir": str(record.data_dir),
-        "size_bytes": size,
+        "size_bytes": _measure(record.data_dir),
+        "apply_records_bytes": applies,
     }
 
 
+def _measure(directory: Path) -> int:
+    size = 0
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with suppress(OSError):
+                size += os.lstat(os.path.join(parent, name)).st_size
+    return size
+
+
 def _format_size(item: _Listed) -> str:
-    return f"{item['size_bytes'] / 1e6:.1f} MB"
+    return f"{(item['size_bytes'] + item['apply_records_bytes']) / 1e6:.1f} MB"
 
 
 def _format_project(item: _Listed) -> str:

@@ -3,44 +3,133 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any
 
 import click
 
 from oah.cli.display.output import format_cell
 from oah.cli.display.patch_output import list_files
-from oah.cli.errors import print_warning
+from oah.cli.errors import print_error, print_warning
 from oah.core.model.sessions.applies import ApplyReport
+from oah.core.parsing.patch import FilePatch
+
+_COMMAND = "oah session apply"
+_MAX_NAMES = 10
 
 
-def report_outcome(outcome: ApplyReport, session: str, directory: str | None) -> None:
-    """List the changed files, and warn of everything that did not arrive. `directory` is the session's."""
-    list_files(outcome.files, err=False)
-    for path in outcome.withheld:
-        click.echo(f"{'withheld':<22} {format_cell(click.format_filename(path))}")
-    if not (outcome.files or outcome.conflicts or outcome.withheld):
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AppliedSession:
+    """The subject of a report.
+
+    Attributes:
+        name: The session's ID, as the user can type it.
+        directory: The session's working directory.
+        unapplied: Whether the command had the option `--unapplied`.
+    """
+
+    name: str
+    directory: str | None = None
+    unapplied: bool = False
+    is_dry_run: bool = False
+
+
+def report_outcome(report: ApplyReport, session: AppliedSession) -> None:
+    """List the changed files, and warn of all work that was left out or came again."""
+    list_files(_omit_conflicts(report), err=False)
+    for kind, paths in (("conflict", report.conflicts), ("withheld", report.withheld)):
+        for path in paths:
+            click.echo(f"{kind:<22} {_show(path)}")
+    if not (report.files or report.conflicts or report.withheld):
         click.echo("nothing new to merge, so no file was changed", err=True)
-    for warning in _list_warnings(outcome, session, directory):
-        print_warning(format_cell(click.format_filename(warning)))
+    elif session.is_dry_run:
+        click.echo("this was a dry run, so no file was changed", err=True)
+    for warning in _list_warnings(report, session):
+        print_warning(_show(warning))
 
 
-def _list_warnings(outcome: ApplyReport, session: str, directory: str | None) -> Iterable[str]:
-    for path, commit in outcome.submodules.items():
-        yield _advise_on_submodule(path, commit, directory)
-    inside = tuple(f"{path}/" for path in outcome.submodules)
-    if others := [path for path in outcome.withheld if not f"{path}/".startswith(inside)]:
+def report_conflicts(report: ApplyReport, session: AppliedSession) -> None:
+    """Print the error for a report with conflicts."""
+    if session.is_dry_run:
+        print_error(_show(f"the merge would leave conflicts in {join_names(report.conflicts)}"))
+        return
+    note = " (one without markers keeps your version, unless you deleted it)" * bool(report.unmarked)
+    print_error(_show(f"resolve the conflicts in {join_names(report.conflicts)}{note}"))
+    click.echo(
+        "edit those files by hand: the index is unchanged, so `git status` does not show the conflicts, "
+        "and `git checkout --theirs` would drop your edits",
+        err=True,
+    )
+
+
+def describe_report(report: ApplyReport, session: AppliedSession) -> dict[str, Any]:
+    """Return a report as a JSON document."""
+    files = [
+        {name: getattr(each, name) for name in ("path", "old_path", "change", "binary", "insertions", "deletions")}
+        for each in _omit_conflicts(report)
+    ]
+    paths = {
+        "conflicts": report.conflicts,
+        "withheld": report.withheld,
+        "left_out": report.undone,
+        "brought_back": report.restored,
+    }
+    return {
+        "dry_run": session.is_dry_run,
+        "files": files,
+        **{name: [*map(click.format_filename, each)] for name, each in paths.items()},
+        "warnings": [*map(click.format_filename, _list_warnings(report, session))],
+    }
+
+
+def join_names(paths: Sequence[str]) -> str:
+    """Return the first of some paths, and the number of the others."""
+    return ", ".join(paths[:_MAX_NAMES]) + f" and {len(paths) - _MAX_NAMES} more" * (len(paths) > _MAX_NAMES)
+
+
+def _omit_conflicts(report: ApplyReport) -> list[FilePatch]:
+    conflicts = set(map(click.format_filename, report.conflicts))
+    return [each for each in report.files if each.path not in conflicts]
+
+
+def _list_warnings(report: ApplyReport, session: AppliedSession) -> Iterable[str]:
+    for path, commit in report.submodules.items():
+        yield _advise_on_submodule(path, commit, session.directory)
+    inside = tuple(f"{path}/" for path in report.submodules)
+    if others := [path for path in report.withheld if not f"{path}/".startswith(inside)]:
         reasons = "deletions outside your sparse checkout, or as files of a nested repository"
         yield f"withheld as {reasons}: {', '.join(others)}"
-    if outcome.undone:
+    yield from _list_differences(report, session)
+    if report.unresolved:
+        yield f"conflict markers of an earlier apply are still in {', '.join(report.unresolved)}"
+    if report.driver_errors:
+        yield f"a merge driver has failed: {report.driver_errors}"
+    if report.filtered:
+        copies = f"; your earlier files are in {report.copies}, and `{_COMMAND} --undo` restores them"
         yield (
-            f"you have changed or removed applied work in {', '.join(outcome.undone)}, and that stays so; "
-            f"to merge it again, run: oah session apply --from-base {session}"
+            f"a filter keeps some content of {', '.join(report.filtered)} out of git, so the merge drops it"
+            f"{copies * bool(report.copies)}"
         )
-    if outcome.filtered:
+
+
+def _list_differences(report: ApplyReport, session: AppliedSession) -> Iterable[str]:
+    """Name the work that was left out or came again, with the commands that give the other result."""
+    undo = f"{_COMMAND} --undo {session.name} && " * (bool(report.files) and not session.is_dry_run)
+    if report.undone:
         yield (
-            f"a filter keeps some content of {', '.join(outcome.filtered)} out of git, so the merge has dropped it; "
-            f"your earlier files are in {outcome.copies}, and `oah session apply --undo` restores them"
+            f"you have changed or removed applied work in {', '.join(report.undone)}, and that stays so; "
+            f"to merge it again, run: {undo * bool(report.conflicts)}{_COMMAND} --from-base {session.name}"
         )
+    if report.restored:
+        yield (
+            f"work of an earlier apply comes again in {', '.join(report.restored)}; "
+            f"to keep it out, run: {undo}{_COMMAND}{' --unapplied' * session.unapplied} --only-new {session.name}"
+        )
+
+
+def _show(text: str) -> str:
+    return format_cell(click.format_filename(text))
 
 
 def _advise_on_submodule(path: str, commit: str, directory: str | None) -> str:

@@ -17,6 +17,7 @@ from oah.errors import Conflict, InvalidRequest
 
 if TYPE_CHECKING:
     from oah.adapters.git.apply import ApplyTarget
+    from oah.adapters.git.trees import Shell
 
 T = TypeVar("T")
 
@@ -26,12 +27,19 @@ def open_checkout(directory: Path) -> Iterator[ApplyTarget]:
     """Yield the working tree around `directory`, for merging sessions' changes. Raises InvalidRequest or Conflict."""
     from oah.adapters.git.apply import ApplyTarget
 
+    with open_shell(directory) as shell:
+        yield ApplyTarget(shell)
+
+
+@contextmanager
+def open_shell(directory: Path) -> Iterator[Shell]:
+    """Yield a shell for the working tree around `directory`. Raises InvalidRequest or Conflict."""
     located = run_git(directory, "rev-parse", "--show-toplevel")
     if located.returncode:
         raise InvalidRequest(f"{directory} is not in a git repository", hint="change to your checkout first")
     with tempfile.TemporaryDirectory(prefix="oah-apply-") as scratch:
         try:
-            yield ApplyTarget(_LocalShell(os.fsdecode(located.stdout).removesuffix("\n"), f"{scratch}/index"))
+            yield _LocalShell(os.fsdecode(located.stdout).removesuffix("\n"), f"{scratch}/index")
         except OSError as error:
             raise Conflict(f"cannot use the checkout {directory}: {error}") from error
 

@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
-import tempfile
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from oah.adapters.git.apply import ApplyRequest, ApplyTarget
-from oah.adapters.git.trees import list_names, show_path
+from oah.adapters.git.apply import ApplyTarget
+from oah.adapters.git.apply_findings import Findings
+from oah.adapters.git.merge_plan import ApplyRequest, MergePlan
+from oah.adapters.git.trees import Trees, list_names, show_path
 from oah.adapters.git.worktree import BRANCH
-from oah.cli.repositories.local_checkout import open_checkout, run_git
+from oah.cli.repositories.local_checkout import open_checkout, open_shell, run_git
 from oah.core.model.sessions.applies import WHOLE, SessionPatch
 from oah.core.parsing.patch import split_patch
 from oah.errors import Conflict
+
+if TYPE_CHECKING:
+    from oah.core import documents
 
 _AGENT_EXIT_SECONDS = 30
 
@@ -33,6 +36,33 @@ def list_worktree_sessions(checkout: Path) -> list[str]:
     worktrees = run_git(checkout, "worktree", "list", "--porcelain").stdout
     branches = run_git(checkout, "for-each-ref", f"refs/heads/{BRANCH.format(session='')}").stdout
     return sorted(set(re.findall(r"/(ses_\w+)$", os.fsdecode(worktrees + branches), re.MULTILINE)))
+
+
+def find_worktree(session: documents.Session) -> LocalWorktree | None:
+    """Return a session's worktree, if it has one. That need not be on this machine."""
+    if not (worktree := session.get("worktree")):
+        return None
+    directory = session.get("directory")
+    return LocalWorktree(session["id"], Path(worktree["repo"]), Path(directory) if directory else None)
+
+
+@dataclass(frozen=True, slots=True)
+class RemainingWork:
+    """The work that only a session's worktree or branch has.
+
+    Attributes:
+        unapplied: The files with work that an apply would still bring, or cannot bring.
+        rejected: The other files with work that the checkout lacks. The user has had that work.
+        returning: Those among the unapplied files whose work was applied before.
+        on_branch: Those among the unapplied files whose work is only on the branch, which the worktree has left.
+        tree: The tree of the session's files.
+    """
+
+    unapplied: Sequence[str] = ()
+    rejected: Sequence[str] = ()
+    returning: Sequence[str] = ()
+    on_branch: Sequence[str] = ()
+    tree: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,25 +90,63 @@ class LocalWorktree:
         """Return whether the worktree or its branch is on this machine."""
         return self.repository.is_dir() and (self._has_files or self._has_branch)
 
-    def list_unapplied(self) -> list[str]:
-        """Return the files whose changes are neither applied nor on another branch. Raises Conflict."""
-        with open_checkout(self.repository) as checkout:
-            return sorted(set(map(show_path, self._find_unapplied(checkout))))
+    def read_edits(self, recorded: SessionPatch) -> tuple[SessionPatch, list[str]] | None:
+        """Return the change with the worktree's current files, and the paths in which that differs from `recorded`.
 
-    def _find_unapplied(self, checkout: ApplyTarget) -> Iterator[str]:
-        tip = _read(self.repository, "rev-parse", f"refs/heads/{self.branch}") if self._has_branch else None
-        if self.directory is not None and self._has_files:
+        Returns None if there are no such paths, or if the worktree is not on this machine. Raises Conflict.
+        """
+        if self.directory is None or not (self._has_files and self.repository.is_dir()):
+            return None
+        with open_shell(self.directory) as shell:
+            trees = Trees(shell)
+            if (base := trees.resolve([recorded.base], "commit").get(recorded.base or "")) is None:
+                return None
+            tree = _stage(trees)
+            if not (paths := trees.compare(trees.patch(base, split_patch(recorded.patch)), tree)):
+                return None
             head = _read(self.directory, "rev-parse", "HEAD")
-            tree = _write_files(self.directory)
-            yield from self._compare(checkout, head, tree, is_current=True)
-            entries = _read(self.directory, "status", "--porcelain=v2", "--ignore-submodules=none").splitlines()
-            fields = (entry.split(" ", 8) for entry in entries if entry.startswith("1 "))
-            yield from (each[8] for each in fields if each[2].startswith("S"))
-            yield from _list_unsaved_repositories(self.directory, tree)
-            if tip and not run_git(self.repository, "merge-base", "--is-ancestor", tip, head).returncode:
-                return
-        if tip:
-            yield from self._compare(checkout, tip, tip, is_current=False)
+            if head != recorded.head:  # The user may have merged or rebased there.
+                own = _read(self.repository, "rev-parse", "HEAD")
+                base = [*trees.find_merge_bases(head, [own, base]), base][0]
+            patch = b"".join(each.text for each in trees.list_edits(base, tree, "--binary"))
+        return SessionPatch(patch=patch, base=base, head=head), _show(paths)
+
+    def inspect(self) -> RemainingWork:
+        """Compare the worktree and the branch with the checkout and the other branches. Raises Conflict."""
+        with open_checkout(self.repository) as checkout:
+            tip = _read(self.repository, "rev-parse", f"refs/heads/{self.branch}") if self._has_branch else None
+            work = RemainingWork()
+            if self.directory is not None and self._has_files:
+                head = _read(self.directory, "rev-parse", "HEAD")
+                work = self._inspect_files(checkout, self.directory, head)
+                if tip and not run_git(self.repository, "merge-base", "--is-ancestor", tip, head).returncode:
+                    return work
+            if tip is None or (found := self._plan(checkout, tip, tip)) is None:
+                return work
+            plan, change = found
+            on_branch = list_names(split_patch(change.patch)).intersection(plan.list_unapplied())
+        unapplied = _show({*work.unapplied, *on_branch})
+        return replace(work, unapplied=unapplied, on_branch=sorted(set(unapplied).difference(work.unapplied)))
+
+    def _inspect_files(self, checkout: ApplyTarget, directory: Path, head: str) -> RemainingWork:
+        with open_shell(directory) as shell:
+            tree = _stage(Trees(shell))
+        entries = _read(directory, "status", "--porcelain=v2", "--ignore-submodules=none").splitlines()
+        fields = (entry.split(" ", 8) for entry in entries if entry.startswith("1 "))
+        nested = {
+            *(each[8] for each in fields if each[2].startswith("S")),
+            *_list_unsaved_repositories(directory, tree),
+        }
+        if (found := self._plan(checkout, head, tree)) is None:
+            return RemainingWork(unapplied=_show(nested), tree=tree)
+        findings = Findings(found[0])
+        unapplied = nested.union(found[0].list_unapplied())
+        return RemainingWork(
+            unapplied=_show(unapplied),
+            rejected=_show(set(findings.list_lacking()) - unapplied),
+            returning=_show(unapplied.intersection(findings.list_restored())),
+            tree=tree,
+        )
 
     def list_own_commits(self) -> list[str]:
         """Return the commits that only the session's branch has, newest first. Raises Conflict."""
@@ -87,28 +155,30 @@ class LocalWorktree:
         others = ("--not", f"--exclude={self.branch}", "--branches", "--remotes", "--tags", "HEAD")
         return _read(self.repository, "rev-list", f"refs/heads/{self.branch}", *others).split()
 
-    def explain_saving(self, unapplied: Sequence[str]) -> str:
-        """Say how to keep the changes that `list_unapplied` returned. A patch cannot carry a nested repository."""
-        paths = [self.directory / path for path in unapplied] if self.directory else []
-        nested = [str(path) for path in paths if (path / ".git").exists()]
-        steps = [f"run `oah session apply {self.session_id}`"] * (len(nested) < len(unapplied))
-        steps += [f"commit and push the work in {', '.join(nested)}, or move it elsewhere"] * bool(nested)
+    def explain_saving(self, work: RemainingWork) -> str:
+        """Say how to keep the unapplied work. An apply brings no nested repository, and no branch that was left."""
+        nested = [path for path in work.unapplied if self.directory and (self.directory / path / ".git").exists()]
+        steps = []
+        if set(work.unapplied).difference(nested, work.on_branch):
+            rejection = ", or the same with --only-new to keep out what you have taken back" * bool(work.returning)
+            steps.append(f"run `oah session apply {self.session_id}`{rejection}")
+        if work.on_branch:
+            steps.append(f"run `git merge {self.branch}`")
+        if nested:
+            places = ", ".join(f"{self.directory}/{path}" for path in nested)
+            steps.append(f"commit and push the work in {places}, or move it elsewhere")
         return ", and ".join(steps)
 
-    def _compare(self, checkout: ApplyTarget, commit: str, tree: str, *, is_current: bool) -> list[str]:
-        """Return the files that an apply of `tree` would bring, from the last ancestor of `commit` on another ref.
-
-        If `tree` has the session's current files, that includes the removal of work that was applied earlier.
-        """
+    def _plan(self, checkout: ApplyTarget, commit: str, tree: str) -> tuple[MergePlan, SessionPatch] | None:
+        """Plan the apply of `tree` from the last ancestor of `commit` on another ref, unless that has all of it."""
         others = ("--not", f"--exclude={self.branch}", "--branches", "--remotes", "--tags", "HEAD")
         own = _read(self.repository, "rev-list", "--first-parent", commit, *others).split()
         base = _read(self.repository, "rev-parse", f"{own[-1]}^" if own else commit)
         patch = _read_bytes(self.repository, "diff-tree", "--binary", "--find-renames", base, tree)
         if not patch and run_git(self.repository, "merge-base", "--is-ancestor", commit, "HEAD").returncode:
-            return []
+            return None
         change = SessionPatch(patch=patch, base=base, head=commit)
-        lacking = checkout.plan(ApplyRequest(session_id=self.session_id, changes={WHOLE: change})).list_lacking()
-        return lacking if is_current else sorted(list_names(split_patch(patch)).intersection(lacking))
+        return checkout.plan(ApplyRequest(session_id=self.session_id, changes={WHOLE: change})), change
 
     def remove(self) -> None:
         """Delete the worktree and the branch. Raises Conflict."""
@@ -138,23 +208,21 @@ def _has_own_work(repository: Path) -> bool:
     return bool(commits) or has_uncommitted_changes(repository)
 
 
-def _write_files(directory: Path) -> str:
-    """Return the ID of a tree with the directory's current files, without the ignored ones."""
-    with tempfile.TemporaryDirectory() as scratch:
-        index = os.path.join(scratch, "index")
-        # The worktree's own index knows which files were added despite an ignore rule, and which are not checked out.
-        with suppress(FileNotFoundError):
-            shutil.copy2(directory / _read(directory, "rev-parse", "--git-path", "index"), index)
-        _read_bytes(directory, "add", "--all", "--sparse", index=index)
-        return _read_bytes(directory, "write-tree", index=index).decode().strip()
+def _stage(trees: Trees) -> str:
+    """Return the tree of a worktree's current files, chosen as for a run's diff."""
+    return trees.shell.call("stage_worktree").decode().strip()
+
+
+def _show(paths: Iterable[str]) -> list[str]:
+    return sorted(set(map(show_path, paths)))
 
 
 def _read(cwd: Path, *arguments: str) -> str:
     return os.fsdecode(_read_bytes(cwd, *arguments)).strip()
 
 
-def _read_bytes(cwd: Path, *arguments: str, index: str | None = None) -> bytes:
-    done = run_git(cwd, *arguments, index=index)
+def _read_bytes(cwd: Path, *arguments: str) -> bytes:
+    done = run_git(cwd, *arguments)
     if done.returncode:
         raise Conflict(f"git {arguments[0]} failed in {cwd}: {done.stderr.decode(errors='replace').strip()}")
     return done.stdout

@@ -5,9 +5,15 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, cast
 
+import click
+
+from oah.cli.display.applied import join_names
+from oah.cli.display.output import format_cell
+from oah.cli.errors import print_warning
+from oah.cli.repositories.local_worktree import find_worktree
 from oah.core.model.sessions.applies import WHOLE, SessionPatch
 from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound
 
@@ -25,13 +31,13 @@ class SessionChange:
 
     Attributes:
         series: The series that was asked for.
-        pack: A git pack with the files from which that series starts, if no commit may have them.
+        packs: Git packs with the files from which the series start, if no commit may have them.
         runs: The session's latest runs.
     """
 
     changes: dict[str, SessionPatch]
     series: str
-    pack: bytes
+    packs: Sequence[bytes]
     runs: Sequence[documents.Run]
 
 
@@ -54,14 +60,42 @@ def list_recent_runs(client: Client, session_id: str) -> Sequence[documents.Run]
     return client.runs(session=session_id, limit=_RECENT_RUNS)
 
 
+def read_local_patch(session: documents.Session, runs: Sequence[documents.Run], patch: bytes) -> SessionPatch | None:
+    """Return the change in a session's worktree, if that is on this machine and differs from the last run's `patch`.
+
+    The user is told so. While a run is unfinished, its files are not read.
+    """
+    summary = cast("Mapping[str, str]", _find_summary(runs) or {})
+    worktree = find_worktree(session)
+    if worktree is None or not summary.get("base") or any(each["ended_at"] is None for each in runs):
+        return None
+    try:
+        found = worktree.read_edits(_describe(patch, summary["base"], summary.get("head")))
+    except (Conflict, InvalidRequest) as error:
+        print_warning(format_cell(f"edits in the worktree since the last run are not included: {error.message}"))
+        return None
+    if found is None:
+        return None
+    change, paths = found
+    click.echo(format_cell(f"including the worktree's edits since the last run: {join_names(paths)}"), err=True)
+    return _describe(change.patch, change.base, change.head)
+
+
+def add_local_edits(session: documents.Session, change: SessionChange) -> SessionChange | None:
+    """Return a change with the edits in its session's worktree, or None if there are none on this machine."""
+    local = read_local_patch(session, change.runs, change.changes[WHOLE].patch) if change.series == WHOLE else None
+    return replace(change, changes={WHOLE: local}) if local else None
+
+
 def _fetch(client: Client, session_id: str, runs: Sequence[documents.Run], *, unapplied: bool) -> SessionChange:
     patch = client.session_diff(session_id, unapplied=unapplied)
     pack = _fetch_pack(client, session_id, unapplied=unapplied)
+    packs = [pack] * bool(pack)
     summary = cast("Mapping[str, str]", _find_summary(runs) or {})
     base, head, later = map(summary.get, ("base", "head", "unapplied_base"))
     if unapplied and base is None:  # An older server names no base, but each task has its own pack.
         series = hashlib.sha256(pack or patch).hexdigest()
-        return SessionChange(changes={series: _describe(patch)}, series=series, pack=pack, runs=runs)
+        return SessionChange(changes={series: _describe(patch)}, series=series, packs=packs, runs=runs)
     newest = summary.get("unapplied_since") or (WHOLE if later in (None, base) else str(later))
     bases = {WHOLE: base, newest: later or base}
     series = newest if unapplied else WHOLE
@@ -69,7 +103,8 @@ def _fetch(client: Client, session_id: str, runs: Sequence[documents.Run], *, un
     for other in bases.keys() - changes.keys():
         with suppress(Forbidden, NotFound):
             changes[other] = _describe(client.session_diff(session_id, unapplied=other != WHOLE), bases[other], head)
-    return SessionChange(changes=changes, series=series, pack=pack, runs=runs)
+            packs.append(client.session_diff_base(session_id, unapplied=other != WHOLE))
+    return SessionChange(changes=changes, series=series, packs=packs, runs=runs)
 
 
 def _fetch_pack(client: Client, session_id: str, *, unapplied: bool) -> bytes:

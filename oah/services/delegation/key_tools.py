@@ -11,6 +11,7 @@ from typing import Any
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.messaging.message import Sender
 from oah.core.model.runs.run import Run
+from oah.core.model.sessions.applies import MergeStart
 from oah.core.model.sessions.delegation import EVERYONE, Child, ChildState
 from oah.core.policy.delegation import texts
 from oah.core.policy.delegation.conversations import Conversation, strip_tag
@@ -123,7 +124,7 @@ class KeyTools(Tools):
         )
         return "\n".join(asking) or texts.describe_no_work([each.name for each in children if each.run is not None])
 
-    def _apply(self, child: Child, *, from_base: bool) -> str:
+    def _apply(self, child: Child, start: MergeStart) -> str:
         patch = read_session_diff(child.session, self._store.repositories, self._services.blobs, with_secrets=True)
         return texts.describe_patch(child, patch)
 

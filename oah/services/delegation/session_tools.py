@@ -14,6 +14,7 @@ from oah.core.model.access.actor import of_run
 from oah.core.model.ids import SessionId
 from oah.core.model.messaging.message import Sender
 from oah.core.model.runs.run import Run, RunStatus
+from oah.core.model.sessions.applies import MergeStart
 from oah.core.model.sessions.delegation import (
     LEAD,
     Child,
@@ -173,17 +174,18 @@ class SessionTools(Tools):
             case _:
                 assert_never(end)
 
-    def _apply(self, child: Child, *, from_base: bool) -> str | Pending:
+    def _apply(self, child: Child, start: MergeStart) -> str | Pending:
         level = find_level(self._own, self._services.rules)
         if level == "read_only":
             raise Forbidden("applying a change needs the permission to edit, and this session is read_only")
         if child.change is None:
             message = f"no change of {child.name} is stored, because its runs were cut short or have expired"
             raise Conflict(message, code="delegation_files", hint="delegate to it again")
-        if not (child.has_unapplied_change or child.applied or from_base):
+        if not (child.has_unapplied_change or child.applied or start is not MergeStart.COUNTED):
             return f"{child.name} has changed no files."
         rights = {"unrestricted": level == "all", "unasked": level in ("edit", "all")}
-        answer = self._ask_worker({"apply": child.name, **rights, **({"from_base": True} if from_base else {})})
+        options = {MergeStart.BASE: {"from_base": True}, MergeStart.LAST: {"only_new": True}}.get(start, {})
+        answer = self._ask_worker({"apply": child.name, **rights, **options})
         return answer if isinstance(answer, Pending) else texts.describe_merge(child.name, answer["merge"])
 
     def _ask_worker(self, request: Mapping[str, Any]) -> Mapping[str, Any] | Pending:

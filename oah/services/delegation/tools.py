@@ -15,6 +15,7 @@ from datetime import timedelta
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.messaging.message import MessageMode, Sender
 from oah.core.model.runs.run import Run, RunKind
+from oah.core.model.sessions.applies import MergeStart, choose_start
 from oah.core.model.sessions.delegation import EVERYONE, Child, ChildState
 from oah.core.policy.access import admission
 from oah.core.policy.delegation import texts
@@ -83,7 +84,9 @@ class Tools(ABC):
             "wait": self._wait_for,
             "stop": self._stop,
             "list": self._list,
-            "apply": lambda name, from_base="no": self._apply(self._get_finished(name), from_base=from_base == "yes"),
+            "apply": lambda name, from_base="no", only_new="no": self._apply(
+                self._get_finished(name), choose_start(from_base=from_base == "yes", only_new=only_new == "yes")
+            ),
         }
         result = methods[tool](**arguments)
         if isinstance(result, Pending) and result.worker is not None:
@@ -249,4 +252,4 @@ class Tools(ABC):
         """
 
     @abstractmethod
-    def _apply(self, child: Child, *, from_base: bool) -> str | Pending: ...
+    def _apply(self, child: Child, start: MergeStart) -> str | Pending: ...

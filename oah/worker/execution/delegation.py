@@ -16,6 +16,7 @@ from oah.core.dialogue.user_settings import parse_json_settings
 from oah.core.model.runs.question import Question
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.turn import FollowUp, Turn
+from oah.core.model.sessions.applies import choose_start
 from oah.core.model.sessions.delegation import (
     MAX_MESSAGES,
     Child,
@@ -197,7 +198,8 @@ class AttemptDelegation:
         if child.change is None or child.change.error is not None:
             raise OahError(child.change.error or "" if child.change else "the child's runs have expired")
         limits = self._read_limits(is_unasked=request.get("unasked", True), is_unrestricted=request["unrestricted"])
-        merge = self._exchange.apply(child, limits.forbids, from_base=request.get("from_base", False))
+        start = choose_start(from_base=request.get("from_base", False), only_new=request.get("only_new", False))
+        merge = self._exchange.apply(child, limits.forbids, start)
         self._control.store.delegation.record_applied(child, child.change.digest)
         if omitted := ", ".join(filter(None, (*merge["withheld"], child.change.warning))):
             warning = f"the change of {child.name} ({child.session.id}) was applied without: {omitted}"

@@ -284,6 +284,19 @@ def test_each_task_starts_from_the_leads_files_and_only_the_leads_check_decides(
     assert (result["code"], result["check"]["status"], result["warnings"]) == (None, "passed", [])
 
 
+def test_lead_keeps_out_work_that_has_come_again(site):
+    lead = start_lead(site, permissions="edit")
+    lead.shell("git init -q")
+    finish_task(lead, "echo test > tests")
+    lead("apply", name="parser")
+    lead.shell("rm tests")
+    assert lead("apply", name="parser").endswith("no longer had, in: tests")
+    assert lead("apply", name="parser", only_new="yes").endswith("stay as you have them in: tests")
+    lead.shell("test ! -e tests")
+    assert "cannot be combined" in lead("apply", name="parser", only_new="yes", from_base="yes")
+    lead.end()
+
+
 def test_commands_get_a_childs_whole_change_or_only_its_unapplied_work(site, monkeypatch):
     def invoke(command, cwd):
         monkeypatch.chdir(cwd)

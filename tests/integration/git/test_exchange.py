@@ -11,6 +11,7 @@ import pytest
 
 from oah.adapters.homes.ignored_files import copy_ignored
 from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.core.model.sessions.applies import MergeStart
 from oah.core.model.sessions.delegation import Delivery
 from oah.core.policy.delegation.texts import brief_child, describe_merge, describe_next_task
 from tests.support.harnesses.file_exchange import Pair
@@ -72,7 +73,7 @@ def test_reverted_change_is_unapplied_and_arrives_whole_with_its_fix(pair, rever
     ("edit", "reworked"),
     [
         ("sed -i 's/require/import/' a", ["a"]),
-        ("sed -i '1d;$a require ptr' a", []),
+        ("sed -i '1d;$a require ptr' a", ["a"]),
         ("mv ptr pointer", []),
         ("git add -A; git commit -qm taken; echo more >> ptr", []),
     ],
@@ -122,7 +123,7 @@ def test_undone_part_stays_undone_until_the_lead_applies_from_the_base(pair, has
     else:
         assert describe_merge("kid", pair.apply()).endswith('from_base="yes", those stay as you have them in: a')
     assert pair.lead.read("a") == TEXT
-    assert pair.apply(from_base=True)["merged"] == ["a", "b"][: 1 + has_further_task]
+    assert pair.apply(start=MergeStart.BASE)["merged"] == ["a", "b"][: 1 + has_further_task]
     assert (pair.lead.read("a"), pair.is_applied()) == (f"require ptr\n{TEXT}", True)
 
 
@@ -255,8 +256,24 @@ def test_lead_is_told_that_reverted_work_returns(pair, has_further_task):
     if has_further_task:
         pair.task("echo fix >> b")
         assert "no longer have its change of: a, ptr." in describe_next_task("kid", pair.files)
-    assert describe_merge("kid", pair.apply()).endswith("no longer had, in: a, ptr")
+    reply = describe_merge("kid", pair.apply())
+    assert ('only_new="yes"' in reply, reply.endswith("no longer had, in: a, ptr")) == (True, True)
     assert "no longer" not in describe_merge("kid", pair.apply())
+    merge = pair.apply(start=MergeStart.LAST)
+    assert (merge["reworked"], merge["restored"]) == (["a", "ptr"], [])
+    assert pair.lead.shell("git status --short") == " M b\n" * has_further_task
+    pair.task("echo more > c")
+    assert (pair.apply()["merged"], pair.lead.read("a")) == (["c"], TEXT)
+
+
+def test_reverted_commit_stays_out_of_the_childs_next_task_and_is_named(pair):
+    pair.task(ADD_POINTER)
+    pair.apply()
+    pair.lead.shell("git add -A; git commit -qm taken; git revert --no-edit HEAD")
+    pair.task("echo fix >> a")
+    merge = pair.apply()
+    assert (merge["merged"], merge["conflicts"], merge["reworked"]) == (["a"], [], ["a", "ptr"])
+    assert pair.apply(start=MergeStart.BASE)["added"] == ["ptr"]
 
 
 def read_whole_change(pair):

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
-from oah.cli.commands.work import diffs
-from oah.cli.repositories.local_worktree import LocalWorktree
+from oah.cli.commands.work import applies, diffs
+from oah.cli.repositories.local_worktree import LocalWorktree, RemainingWork
 from oah.cli.server_access.connection import Connection
 from oah.core.parsing.patch import split_patch
 from oah.errors import Conflict, NotFound
@@ -88,14 +88,17 @@ def test_conflict_in_text_does_not_mention_binary_files(change, monkeypatch):
     (repo / "a").write_text("mine\n2\n3\n4\n")
     monkeypatch.chdir(repo)
     session = {"id": "ses_1", "worktree": {"repo": str(repo)}, "metadata": {}}
-    result = CliRunner().invoke(diffs.apply, ["ses_1"], obj=connect(session, patch))
-    assert (result.exit_code, result.stderr) == (1, "error: resolve the conflicts in a\n")
+    result = CliRunner().invoke(applies.apply, ["ses_1"], obj=connect(session, patch))
+    error, advice = result.stderr.splitlines()
+    assert (result.exit_code, error) == (1, "error: resolve the conflicts in a")
+    assert "`git status` does not show the conflicts" in advice
+    assert [line.split() for line in result.stdout.splitlines() if line.endswith(" a")] == [["conflict", "a"]]
 
 
 @pytest.mark.journey
 def test_command_reports_what_it_wrote_and_can_be_undone(change, monkeypatch):
     def run(*options):
-        result = CliRunner().invoke(diffs.apply, options, obj=connect({"id": "ses_1", "metadata": {}}, patch))
+        result = CliRunner().invoke(applies.apply, options, obj=connect({"id": "ses_1", "metadata": {}}, patch))
         return [line.split()[:: len(line.split()) - 1] for line in result.stdout.splitlines()], result.stderr
 
     repo, patch = change
@@ -105,10 +108,11 @@ def test_command_reports_what_it_wrote_and_can_be_undone(change, monkeypatch):
     (repo / "new").unlink()
     listed, warnings = run("ses_1")
     assert (listed, "applied work in new, and" in warnings, "apply --from-base ses_1" in warnings) == ([], True, True)
-    assert run("ses_1", "--from-base") == ([["added", "new"]], "")
+    listed, warnings = run("ses_1", "--from-base")
+    assert (listed, "comes again in new;" in warnings) == ([["added", "new"]], True)
     assert run("--undo")[0] == [["deleted", "new"]]
     (repo / "new").write_text("mine\n")
-    refused = CliRunner().invoke(diffs.apply, ["--undo"], obj=connect({}, patch))
+    refused = CliRunner().invoke(applies.apply, ["--undo"], obj=connect({}, patch))
     assert refused.exception.message == "these files have changed since the apply: new"
     (repo / "new").unlink()
     assert run("--undo")[0] == [["restored", "a"], ["deleted", "new"]]
@@ -126,7 +130,7 @@ def test_runs_changes_are_undone_and_brought_back_unless_their_lines_were_edited
     status = git(repo, "status", "--short")
     assert CliRunner().invoke(diffs.diff, ["run_1", "--undo"], obj=connection).exit_code == 0
     assert git(repo, "status", "--short") == ""
-    assert "changes of run run_1" in CliRunner().invoke(diffs.apply, ["--undo"], obj=connection).stderr
+    assert "changes of run run_1" in CliRunner().invoke(applies.apply, ["--undo"], obj=connection).stderr
     (repo / "new").write_text("mine\n")
     refused = CliRunner().invoke(diffs.diff, ["run_1", "--undo"], obj=connection)
     assert ("no file was changed" in refused.exception.message, git(repo, "status", "--short")) == (True, status)
@@ -247,12 +251,12 @@ def test_work_counts_as_applied_until_it_changes_again(change, worktree, committ
     if committed:
         git(worktree.directory, "add", "-A")
         git(worktree.directory, "commit", "-qm", "Work")
-    assert worktree.list_unapplied() == ["a", "gone", "new"]
+    assert worktree.inspect().unapplied == ["a", "gone", "new"]
     apply_patch(patch, repo, "ses_1")
     (repo / "new").write_text("edited afterwards\n")
-    assert worktree.list_unapplied() == []
+    assert worktree.inspect().unapplied == []
     (worktree.directory / "a").write_text("more\n")
-    assert worktree.list_unapplied() == ["a"]
+    assert worktree.inspect().unapplied == ["a"]
     worktree.remove()
     assert not worktree.exists() and len(git(repo, "worktree", "list").splitlines()) == 1
 
@@ -261,26 +265,28 @@ def test_removal_that_was_not_applied_keeps_the_worktree(change, worktree):
     repo, patch = change
     apply_patch(patch, repo, "ses_1")
     (worktree.directory / "new").unlink()
-    assert worktree.list_unapplied() == ["new"]
+    assert worktree.inspect().unapplied == ["new"]
 
 
 def test_commits_of_a_deleted_directory_count_until_another_branch_has_them(worktree):
     git(worktree.directory, "commit", "-qam", "Work")
     git(worktree.repository, "worktree", "remove", "-ff", str(worktree.directory))
-    assert worktree.list_unapplied() == ["a", "gone"]
+    assert worktree.inspect().unapplied == ["a", "gone"]
+    assert worktree.explain_saving(worktree.inspect()) == "run `git merge oah/ses_1`"
     git(worktree.repository, "branch", "kept", worktree.branch)
-    assert worktree.list_unapplied() == []
+    assert not worktree.inspect().unapplied
     worktree.remove()
     assert not worktree.exists()
 
 
 @pytest.mark.parametrize("own_line", ["1", "mine"])
-def test_work_that_was_taken_back_after_apply_counts_as_unapplied(change, worktree, own_line):
+def test_file_that_was_taken_back_after_apply_counts_as_rejected(change, worktree, own_line):
     repo, patch = change
     (repo / "a").write_text(own := f"{own_line}\n2\n3\n4\n")
     assert apply_patch(patch, repo, "ses_1") == ["a"] * (own_line == "mine")
     (repo / "a").write_text(own)
-    assert worktree.list_unapplied() == ["a"]
+    work = worktree.inspect()
+    assert (work.unapplied, work.rejected) == ([], ["a"])
 
 
 @pytest.mark.parametrize("merged", [False, True])
@@ -293,9 +299,10 @@ def test_repository_inside_the_worktree_is_never_applied(worktree, merged):
         git(repo, "merge", "-q", worktree.branch)
     else:
         apply_patch(git(repo, "diff", "HEAD", worktree.branch).encode(), repo, "ses_1")
-    assert worktree.list_unapplied() == ["app"]
-    assert worktree.explain_saving(["app"]) == f"commit and push the work in {directory}/app, or move it elsewhere"
-    assert worktree.explain_saving(["a", "app"]).startswith("run `oah session apply ses_1`, and commit")
+    assert worktree.inspect().unapplied == ["app"]
+    advice = [worktree.explain_saving(RemainingWork(unapplied=each)) for each in (["app"], ["a", "app"])]
+    assert advice[0] == f"commit and push the work in {directory}/app, or move it elsewhere"
+    assert advice[1].startswith("run `oah session apply ses_1`, and commit")
 
 
 def test_submodule_counts_only_with_commits_that_its_remote_lacks(worktree):
@@ -306,7 +313,7 @@ def test_submodule_counts_only_with_commits_that_its_remote_lacks(worktree):
         git(directory, "add", "-A")
         git(directory, "commit", "-qm", "Work")
         git(repo, "merge", "-q", worktree.branch)
-        assert worktree.list_unapplied() == unapplied
+        assert worktree.inspect().unapplied == unapplied
         git(directory / "lib", "commit", "-q", "--allow-empty", "-m", "Only here")
 
 
@@ -317,7 +324,7 @@ def test_apply_and_discard_say_how_to_keep_the_agents_commits(change, worktree, 
     monkeypatch.chdir(repo)
     session = {"id": "ses_1", "worktree": {"repo": str(repo)}, "directory": str(worktree.directory), "metadata": {}}
     connection = connect(session, patch)
-    assert "without the agent's 1 commit;" in CliRunner().invoke(diffs.apply, ["ses_1"], obj=connection).stderr
-    restore = CliRunner().invoke(diffs.discard, ["ses_1"], obj=connection).stderr.partition("run: git ")[2]
+    assert "without the agent's 1 commit;" in CliRunner().invoke(applies.apply, ["ses_1"], obj=connection).stderr
+    restore = CliRunner().invoke(applies.discard, ["ses_1"], obj=connection).stderr.partition("run: git ")[2]
     git(repo, *restore.split())
     assert git(repo, "log", "-1", "--format=%s", "oah/ses_1").strip() == "Explain the work"

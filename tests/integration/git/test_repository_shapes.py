@@ -45,6 +45,7 @@ def test_user_applies_a_worktree(tmp_path, name):
     session = WorktreeSession(tmp_path, shape.create(tmp_path))
     user = session.user
     session.work(f"{AGENT}; {shape.agent}")
+    assert session.read_edits() is None
     user.shell(f"{shape.user}; {USER}")
     if shape.refusal:
         check_refusal(shape, user, session.apply)

@@ -103,8 +103,8 @@ class Pair:
 
     def apply_as_user(self, *, unapplied=False, **options):
         """Apply the child's change in the lead's checkout, as `oah session apply` does."""
-        base = find_base(self.child, of_whole_change=not unapplied)
-        server = Server(self.blobs, self.whole, self.blobs.get(base["blob"]))
+        packs = [self.blobs.get(find_base(self.child, of_whole_change=each)["blob"]) for each in (True, False)]
+        server = Server(self.blobs, self.whole, packs)
         return apply_session(server, self.lead.cwd, "ses_kid", unapplied=unapplied, **options)
 
     def is_applied(self):

@@ -2,7 +2,7 @@
 
 import hashlib
 
-from oah.adapters.git.apply import ApplyRequest
+from oah.adapters.git.merge_plan import ApplyRequest
 from oah.api.schemas.results import diff_document
 from oah.cli.repositories.local_checkout import open_checkout
 from oah.cli.repositories.session_change import fetch_change
@@ -11,10 +11,10 @@ from oah.errors import NotFound
 
 
 class Server:
-    """Answers the SDK's calls about one session's diff. A lead's child also has a `pack`."""
+    """Answers the SDK's calls about one session's diff. A lead's child also has `packs`, one for each series."""
 
-    def __init__(self, blobs, summary, pack=None):
-        self._blobs, self._summary, self._pack = blobs, summary, pack
+    def __init__(self, blobs, summary, packs=None):
+        self._blobs, self._summary, self._packs = blobs, summary, packs
 
     def runs(self, **_):
         return [{"ended_at": "2026-01-01T00:00:00Z", "diff": None, "session_diff": diff_document(self._summary)}]
@@ -24,19 +24,18 @@ class Server:
         return self._blobs.get(blob) if blob else b""
 
     def session_diff_base(self, _session, *, unapplied=False):
-        if self._pack is None:
+        if self._packs is None:
             raise NotFound("no child")
-        return self._pack
+        return self._packs[unapplied]
 
 
-def apply_session(server, directory, session_id, *, unapplied=False, **options):
+def apply_session(server, directory, session_id, *, unapplied=False, is_dry_run=False, **options):
     change = fetch_change(server, session_id, unapplied=unapplied)
     with open_checkout(directory) as checkout:
-        if change.pack:
-            checkout.add_objects(change.pack)
-        return checkout.apply(
-            ApplyRequest(session_id=session_id, changes=change.changes, series=change.series, **options)
-        )
+        for pack in change.packs:
+            checkout.add_objects(pack)
+        request = ApplyRequest(session_id=session_id, changes=change.changes, series=change.series, **options)
+        return checkout.apply(request, is_dry_run=is_dry_run)
 
 
 def apply_patch(patch, directory, session_id):

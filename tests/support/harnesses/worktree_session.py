@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.git.diffs import GitChanges
 from oah.cli.repositories.local_worktree import LocalWorktree
+from oah.core.model.sessions.applies import SessionPatch
 from tests.support.harnesses.file_exchange import Side
 from tests.support.harnesses.user_checkout import Server, apply_session
 from tests.support.samples.breakers import session_value
@@ -18,6 +19,7 @@ class WorktreeSession:
         self.user.shell(f"git worktree add -q -b oah/ses_1 {self.agent.cwd}")
         base = self.user.shell("git rev-parse HEAD").strip()
         self.blobs = DirectoryBlobs(root / "blobs")
+        self.worktree = LocalWorktree("ses_1", self.user.cwd, self.agent.cwd)
         self.summary = None
         self._numbers = count()
         self._changes = GitChanges(
@@ -42,4 +44,9 @@ class WorktreeSession:
 
     def list_unapplied(self):
         """Return the files because of which `discard` refuses."""
-        return LocalWorktree("ses_1", self.user.cwd, self.agent.cwd).list_unapplied()
+        return self.worktree.inspect().unapplied
+
+    def read_edits(self):
+        """Return the difference that the worktree's current files make to the last turn's change."""
+        patch = self.blobs.get(self.summary.blob) if self.summary.blob else b""
+        return self.worktree.read_edits(SessionPatch(patch=patch, base=self.summary.base, head=self.summary.head))

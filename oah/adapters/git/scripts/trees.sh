@@ -76,6 +76,7 @@ list_renames() (
 # The attributes $1 apply to every file there. No filter runs, so a file has the same bytes as its object.
 enter_scratch() {
   scratch=$GIT_INDEX_FILE.scratch
+  export OAH_TOP="$PWD"
   paths=$(g rev-parse --show-object-format --path-format=absolute --git-common-dir --git-path objects) || return
   { read -r format; IFS= read -r common; IFS= read -r objects; } <<END
 $paths
@@ -94,17 +95,35 @@ END
     > "$GIT_DIR/info/attributes"
 }
 
-# Merge tree $2 into tree $1, from the bases after $5. Print the resulting tree on a line, and then the index entries of
-# the conflicts. Markers call the sides $3 and $4. With "renormalize" in $5, the sides' line endings may
-# differ. With "plain" in $5, the repository's merge drivers are not used. With "theirs", $2 wins conflicting lines.
+# Let the scratch repository's merge drivers run at the top of the checkout, where git would also put their three files.
+# A driver can then be a script in the repository. Its errors go to the file "errors" beside the scratch working tree.
+move_drivers() {
+  g config --name-only --get-regexp '^merge\..*\.driver$' > ../drivers || [ $? = 1 ] || return
+  while IFS= read -r key; do
+    [ "$key" != merge.lfs.driver ] || continue
+    driver=$(g config --get "$key") || return
+    case $driver in true | false) continue ;; esac
+    g config --file "$GIT_DIR/moved" "$key" 'files=$PWD; cp %O %A %B "$OAH_TOP" && cd "$OAH_TOP" || exit 255
+(unset GIT_DIR GIT_WORK_TREE GIT_INDEX_FILE
+'"$driver"'
+) 2>> "$files/../errors"
+status=$?; cp %A "$files" || status=255; rm -f %O %A %B; exit $status' || return
+  done < ../drivers
+  printf '[include]\npath=moved\n' >> "$GIT_DIR/config"
+}
+
+# Merge tree $2 into tree $1, from the bases after $5. Print the resulting tree on a line, the index entries of the
+# conflicts, and the merge drivers' errors. Markers call the sides $3 and $4. With "renormalize" in $5, the sides' line
+# endings may differ. With "plain" in $5, the repository's merge drivers are not used. With "ours" or "theirs", that side
+# wins conflicting lines.
 merge_trees() (
   ours=$1 theirs=$2 option=--no-renormalize attributes='-text !eol'
   export "GITHEAD_$1=$3" "GITHEAD_$2=$4"
   case $5 in *renormalize*) option=--renormalize attributes= ;; esac
   case $5 in *plain*) attributes="$attributes !merge" ;; esac
-  case $5 in *theirs*) winner=--theirs ;; *) winner= ;; esac
+  case $5 in *theirs*) winner=--theirs ;; *ours*) winner=--ours ;; *) winner= ;; esac
   shift 5
-  enter_scratch "$attributes" && g_whole read-tree "$ours" || exit
+  enter_scratch "$attributes" && move_drivers && g_whole read-tree "$ours" || exit
   # Newer versions of git read the attributes only from files. A partial clone can lack some that do not matter.
   g_whole ls-files -z -- ':(glob)**/.gitattributes' |
     g_whole -c protocol.allow=never checkout-index -u -z --stdin 2>/dev/null
@@ -118,7 +137,7 @@ merge_trees() (
       sed -zn 's/^\([0-7]* [0-9a-f]*\) 2\t/\1\t/p' ../conflicts | g_whole update-index -z --index-info &&
       find . ! -type d -printf '%P\0' | g_whole update-index --add --replace -z --stdin || exit
   fi
-  g_whole write-tree --missing-ok && cat ../conflicts
+  g_whole write-tree --missing-ok && cat ../conflicts && { [ ! -s ../conflicts ] || [ ! -f ../errors ] || cat ../errors; }
 )
 
 # Write the files from standard input into the empty directory $2, as git would check them out from tree $1.
@@ -133,4 +152,46 @@ render_files() (
   g_whole checkout-index --prefix="$2/" -z --stdin 2> "$2.errors" && ! grep -q '^error: ' "$2.errors" && exit
   cat "$2.errors" >&2
   exit 128
+)
+
+# Run a command that can also read the objects in the directory $1.
+with_objects() {
+  if [ -d "$1" ]; then
+    case $1 in *[:\"]*) objects=\"$(printf %s "$1" | sed 's/["\\]/\\&/g')\" ;; *) objects=$1 ;; esac
+    export GIT_ALTERNATE_OBJECT_DIRECTORIES="${GIT_ALTERNATE_OBJECT_DIRECTORIES:+$GIT_ALTERNATE_OBJECT_DIRECTORIES:}$objects"
+  fi
+  shift
+  "$@"
+}
+
+# Print a pack with the objects of tree $1 that tree $2 lacks.
+pack_difference() {
+  printf '%s\n' "$1" "^$2" | g -c pack.compression=0 pack-objects -q --revs --missing=allow-any --window=0 --stdout
+}
+
+# Copy the objects of tree $2 that tree $3 lacks into the private directory $1, where `git gc` does not remove them.
+keep_objects() (
+  umask 077
+  list=$GIT_INDEX_FILE.objects
+  g rev-list --objects --missing=allow-any "$2" "^$3" > "$list" && mkdir -p "$1" || exit
+  while read -r name _; do
+    rest=${name#??}
+    [ -e "$1/${name%"$rest"}/$rest" ] || echo "$name"
+  done < "$list" | g -c pack.compression=0 pack-objects -q --window=0 --stdout > "$list.pack" &&
+    GIT_OBJECT_DIRECTORY=$1 GIT_ALTERNATE_OBJECT_DIRECTORIES='' g unpack-objects -q < "$list.pack"
+)
+
+# Print the files in the repository's own index.
+list_tracked() (
+  unset GIT_INDEX_FILE
+  g ls-files -z
+)
+
+# Print the tree of a worktree's current files. Its own index knows which files were added despite an ignore rule, and
+# which are not checked out.
+stage_worktree() (
+  index=$(unset GIT_INDEX_FILE; g rev-parse --git-path index) || exit
+  export GIT_INDEX_FILE="$GIT_INDEX_FILE.worktree"
+  [ ! -f "$index" ] || cp -p "$index" "$GIT_INDEX_FILE" || exit
+  stage && g write-tree --missing-ok
 )

@@ -1,4 +1,4 @@
-"""Show, apply, discard and publish the changes of runs and sessions."""
+"""Show, undo and publish the changes of runs and sessions."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
 from oah.cli.tasks.task_choice import can_ask, choose_session, name_session, show_id
 from oah.core.parsing.patch import split_patch
-from oah.errors import Conflict, InvalidRequest, NotFound, OahError
+from oah.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -31,7 +31,7 @@ _MAX_PREVIEW_LINES = 200
 _MAX_FILE_BYTES = 20_000
 
 _stat_option = click.option("--stat", is_flag=True, help="List the changed files with their line counts.")
-_unapplied_option = click.option(
+unapplied_option = click.option(
     "--unapplied", is_flag=True, help="For a lead's child, leave out the work that the lead had before the latest task."
 )
 
@@ -66,175 +66,40 @@ def diff(connection: Connection, /, run_id: str | None, *, stat: bool, undo: boo
 
 
 def _revert(run: documents.Run, patch: bytes) -> None:
-    from oah.cli.display.applied import report_outcome
+    from oah.cli.display.applied import AppliedSession, report_outcome
     from oah.cli.repositories.local_checkout import open_checkout
 
     with open_checkout(Path.cwd()) as checkout:
         if checkout.recovery:
             print_warning(format_cell(checkout.recovery))
         outcome = checkout.revert(run["id"], patch)
-    report_outcome(outcome, show_id(run["session_id"]), None)
+    report_outcome(outcome, AppliedSession(name=show_id(run["session_id"])))
     click.echo("to bring these changes back, run: oah session apply --undo", err=True)
 
 
 @click.command("diff")
 @click.argument("session_id", metavar="[SESSION]", required=False)
 @_stat_option
-@_unapplied_option
+@unapplied_option
 @pass_connection
 def session_diff(connection: Connection, /, session_id: str | None, *, stat: bool, unapplied: bool) -> None:
     """Print a session's whole change since its base commit.
 
     Without SESSION, it is the one with a worktree of this checkout. A terminal offers a choice among several.
     """
-    from oah.cli.repositories.session_change import list_recent_runs
+    from oah.cli.repositories.session_change import list_recent_runs, read_local_patch
 
-    session_id = _choose_session(connection, session_id)
+    session_id = choose_worktree_session(connection, session_id)
     patch = connection.client.session_diff(session_id, unapplied=unapplied)
-    _warn_of_gaps(list_recent_runs(connection.client, session_id), patch, unapplied=unapplied)
+    runs = list_recent_runs(connection.client, session_id)
+    if (local := None if unapplied else read_local_patch(connection.client.session(session_id), runs, patch)) is None:
+        warn_of_gaps(runs, patch, unapplied=unapplied)
+    else:
+        patch = local.patch
     if stat:
         list_files(split_patch(patch), err=False)
     else:
         print_patch(patch)
-
-
-@click.command()
-@click.argument("session_id", metavar="[SESSION]", required=False)
-@click.argument("more", metavar="[SESSION]...", nargs=-1)
-@_unapplied_option
-@click.option("--from-base", is_flag=True, help="Merge the whole change again, including the parts that you undid.")
-@click.option("--undo", is_flag=True, help="Restore the files as they were before the last apply.")
-@pass_connection
-def apply(
-    connection: Connection,
-    /,
-    session_id: str | None,
-    more: tuple[str, ...],
-    *,
-    unapplied: bool,
-    from_base: bool,
-    undo: bool,
-) -> None:
-    """Merge a session's change into the current checkout.
-
-    Your own edits and renames are kept, and nothing is staged or committed. After an error, all files are as before.
-    Exits with 1 if files have conflicts. Afterwards, `oah session discard` removes a session's worktree. Without
-    SESSION, it is the one with a worktree of this checkout. A terminal offers a choice among several.
-
-    Several sessions are applied in order, up to the first conflict.
-    """
-    if undo and (unapplied or from_base or more):
-        raise click.UsageError("--undo takes at most one SESSION, and neither --unapplied nor --from-base")
-    if undo:
-        _undo(None if session_id is None else connection.client.session(session_id)["id"])
-        return
-    for name in (_choose_session(connection, session_id, hides_applied=True), *more):
-        _apply(connection, name, announces=bool(more), unapplied=unapplied, from_base=from_base)
-
-
-def _undo(session_id: str | None) -> None:
-    from oah.cli.repositories.local_checkout import open_checkout
-
-    with open_checkout(Path.cwd()) as checkout:
-        if checkout.recovery:
-            print_warning(format_cell(checkout.recovery))
-        source, files = checkout.undo(session_id)
-    action = "brought back the changes of run" if source.startswith("run_") else "undid the last apply of session"
-    click.echo(f"{action} {show_id(source)}", err=True)
-    for path, exists in files.items():
-        click.echo(f"{'restored' if exists else 'deleted '} {format_cell(click.format_filename(path))}")
-
-
-def _apply(connection: Connection, name: str, *, announces: bool, unapplied: bool, from_base: bool) -> None:
-    from oah.adapters.git.apply import ApplyRequest
-    from oah.cli.display.applied import report_outcome
-    from oah.cli.repositories.local_checkout import open_checkout
-    from oah.cli.repositories.local_worktree import LocalWorktree
-    from oah.cli.repositories.session_change import fetch_change
-    from oah.core.model.changes.task import APPLIED
-
-    session = connection.client.session(name)
-    if announces:
-        click.echo(f"applying session {name_session(session)}", err=True)
-    session_id = session["id"]
-    change = fetch_change(connection.client, session_id, unapplied=unapplied)
-    _warn_of_gaps(change.runs, change.changes[change.series].patch, unapplied=unapplied)
-    with open_checkout(Path.cwd()) as checkout:
-        if checkout.recovery:
-            print_warning(format_cell(checkout.recovery))
-        if change.pack:
-            checkout.add_objects(change.pack)
-        request = ApplyRequest(session_id=session_id, changes=change.changes, series=change.series, from_base=from_base)
-        outcome = checkout.apply(request)
-    if not (session.get("active_run_id") or session["queued_count"]):
-        with suppress(OahError):  # Only the list of sessions depends on it, and a key may be read-only.
-            metadata = {**session["metadata"], APPLIED: _get_last_run_id(session)}
-            connection.client.update_session(session_id, metadata=metadata)
-    report_outcome(outcome, show_id(session_id), session.get("directory"))
-    worktree = LocalWorktree(session_id, Path.cwd(), None)
-    if commits := worktree.list_own_commits():
-        click.echo(
-            f"applied the changes without the agent's {_count_commits(commits)}; "
-            f"to keep its messages, undo the changes and run: git merge {worktree.branch}",
-            err=True,
-        )
-    if outcome.conflicts:
-        paths = ", ".join(map(click.format_filename, outcome.conflicts))
-        note = " (one without markers keeps your version, unless you deleted it)" * bool(outcome.unmarked)
-        print_error(format_cell(f"resolve the conflicts in {paths}{note}"))
-        click.get_current_context().exit(Exit.FAILED)
-
-
-@click.command()
-@click.argument("session_id", metavar="[SESSION]", required=False)
-@click.argument("more", metavar="[SESSION]...", nargs=-1)
-@click.option("--force", is_flag=True, help="Also discard changes that were not applied.")
-@pass_connection
-def discard(connection: Connection, /, session_id: str | None, more: tuple[str, ...], *, force: bool) -> None:
-    """Close a session, and delete its worktree and branch.
-
-    Run this on the machine that has the repository. Changes that are neither applied to it nor on another branch are
-    refused without --force. Ignored files are deleted. Without --force, SESSION can be left out as for `oah session
-    apply`.
-    """
-    if force and session_id is None:
-        raise click.UsageError("--force needs a SESSION")
-    for name in (_choose_session(connection, session_id), *more):
-        _discard(connection, name, force=force)
-
-
-def _discard(connection: Connection, session_id: str, *, force: bool) -> None:
-    from oah.cli.repositories.local_worktree import LocalWorktree
-
-    client = connection.client
-    session = client.session(session_id)
-    name = f"session {name_session(session)}"
-    if not session["worktree"]:
-        raise Conflict(f"{name} has no worktree", hint="close it with `oah session close`")
-    if session["active_run_id"] or session["queued_count"]:
-        raise Conflict(f"{name} has unfinished runs", code="session_busy", hint="wait for them, or cancel them")
-    directory = Path(session["directory"]) if session["directory"] else None
-    worktree = LocalWorktree(session["id"], Path(session["worktree"]["repo"]), directory)
-    if not worktree.exists():
-        raise NotFound(f"{name} has no worktree or branch in {worktree.repository} on this machine")
-    if not force and (unapplied := worktree.list_unapplied()):
-        listed = ", ".join(unapplied[:10]) + f" and {len(unapplied) - 10} more" * (len(unapplied) > 10)
-        raise Conflict(
-            format_cell(f"{name} has changes that were not applied: {listed}"),
-            hint=format_cell(f"{worktree.explain_saving(unapplied)}, or pass --force to lose the changes"),
-        )
-    client.close_session(session["id"])
-    commits = worktree.list_own_commits()
-    worktree.remove()
-    client.update_session(session["id"], metadata={**session["metadata"], DISCARDED: _get_last_run_id(session)})
-    click.echo(f"deleted the worktree and the branch {worktree.branch}")
-    if commits:
-        restore = f"git branch {worktree.branch} {commits[0][:12]}"
-        click.echo(f"the branch had {_count_commits(commits)} of its own; to restore it, run: {restore}", err=True)
-
-
-def _count_commits(commits: list[str]) -> str:
-    return f"{len(commits)} commit{'s' * (len(commits) != 1)}"
 
 
 def _find_last_run(connection: Connection) -> str:
@@ -249,7 +114,7 @@ def _find_last_run(connection: Connection) -> str:
     return run["id"]
 
 
-def _choose_session(connection: Connection, session_id: str | None, *, hides_applied: bool = False) -> str:
+def choose_worktree_session(connection: Connection, session_id: str | None, *, hides_applied: bool = False) -> str:
     """Return `session_id`, or else the ID of a session with a worktree of this checkout. Raises OahError.
 
     In a terminal, the user chooses among several such sessions. `hides_applied` omits the sessions whose latest changes
@@ -269,7 +134,7 @@ def _choose_session(connection: Connection, session_id: str | None, *, hides_app
         raise InvalidRequest("no session has a worktree of this checkout", hint=hint)
     if len(found) > 1 and can_ask():
         if hides_applied:
-            found = [each for each in found if each["metadata"].get(APPLIED) != _get_last_run_id(each)] or found
+            found = [each for each in found if each["metadata"].get(APPLIED) != get_last_run_id(each)] or found
         return choose_session(connection, found, f"{click.get_current_context().info_name} which?")["id"]
     if len(found) > 1:
         hint = f"name one: {', '.join(map(name_session, found))}"
@@ -280,10 +145,11 @@ def _choose_session(connection: Connection, session_id: str | None, *, hides_app
 
 def is_discarded(session: documents.Session) -> bool:
     """Return whether a session's worktree was deleted, and the session has not been used since."""
-    return session["state"] != "open" and session["metadata"].get(DISCARDED) == _get_last_run_id(session)
+    return session["state"] != "open" and session["metadata"].get(DISCARDED) == get_last_run_id(session)
 
 
-def _get_last_run_id(session: documents.Session) -> str:
+def get_last_run_id(session: documents.Session) -> str:
+    """Return the ID of a session's last run, or an empty text."""
     last_run = session.get("last_run")  # A server of 0.3.0 or earlier does not send it.
     return last_run["id"] if last_run else ""
 
@@ -339,7 +205,7 @@ def print_repository_results(run: RunReport, *, err: bool) -> None:
             click.echo(format_cell(f"pull request: {link}"), err=err)
 
 
-def _warn_of_gaps(runs: Sequence[documents.Run], patch: bytes, *, unapplied: bool) -> None:
+def warn_of_gaps(runs: Sequence[documents.Run], patch: bytes, *, unapplied: bool) -> None:
     """Say what a session's patch leaves out. `runs` are the session's latest ones."""
     if any(run["ended_at"] is None for run in runs):
         print_warning("the session has unfinished runs, whose changes are not included")

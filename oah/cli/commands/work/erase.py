@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -55,6 +57,8 @@ def erase(connection: Connection, /, *, erasure_id: str | None, as_json: bool, *
 
 
 def _start_erasure(connection: Connection, options: Mapping[str, Any], *, as_json: bool) -> None:
+    from oah.cli.repositories.apply_records import forget_applies
+
     client = connection.client
     selection = {name: options[name] for name in ("session_id", "key", "workspace")}
     selection["labels"] = dict(map(_parse_label, options["labels"])) or None
@@ -70,11 +74,32 @@ def _start_erasure(connection: Connection, options: Mapping[str, Any], *, as_jso
         click.echo("\n".join(plan["session_ids"]), err=True)
         _warn_of_copies(plan)
         confirm(f"Erase {_count(plan)}? This cannot be undone.", abort=True)
+    checkouts, undone_runs = _find_applies(client, plan["session_ids"])
     erasure = client.erase(**selection, cancel=options["cancel"])
     if connection.is_private:  # The server may end with this command, and has no worker that would delete the files.
         erasure = _await_end(client, erasure)
     _report(erasure, as_json=as_json)
-    _remove_directories(connection, erasure)
+    try:
+        forget_applies(checkouts, {*erasure["session_ids"], *undone_runs}, keeps_undo=False)
+    finally:
+        _remove_directories(connection, erasure)
+
+
+def _find_applies(client: Client, session_ids: Collection[str]) -> tuple[set[Path], set[str]]:
+    """Return the checkouts that may have applied some sessions, and those of their runs that were undone there."""
+    from oah.cli.repositories.apply_records import list_undone_runs
+
+    checkouts, runs = {Path.cwd()}, set()
+    for session_id in session_ids:
+        with suppress(NotFound):
+            session = client.session(session_id)
+            if directory := session["worktree"]["repo"] if session["worktree"] else session["cwd"]:
+                checkouts.add(Path(directory))
+    for run_id in list_undone_runs(checkouts):
+        with suppress(NotFound):
+            if client.run(run_id)["session_id"] in session_ids:
+                runs.add(run_id)
+    return checkouts, runs
 
 
 def _await_end(client: Client, erasure: documents.Erasure) -> documents.Erasure:

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from oah.cli.commands.work.applies import apply, discard
 from oah.cli.commands.work.attach import attach_session
-from oah.cli.commands.work.diffs import apply, discard, publish, session_diff
+from oah.cli.commands.work.diffs import publish, session_diff
 from oah.cli.commands.work.erase import erase
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake

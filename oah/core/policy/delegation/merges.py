@@ -87,26 +87,13 @@ def summarize_merge(outcome: ApplyReport, *, reverted: Collection[str]) -> Merge
         reworked=_show(outcome.undone),
         restored=sorted({*_show(outcome.restored), *(each for each in merged if each in reverted)}),
         filtered=_show(f"{outcome.copies}/{each}" for each in outcome.filtered),
+        notes=[f"a merge driver has failed: {outcome.driver_errors}"] * bool(outcome.driver_errors),
     )
 
 
 def _show(paths: Iterable[str]) -> list[str]:
     """Return paths as valid text. A file's name need not be UTF-8."""
     return [each.encode(errors="surrogateescape").decode(errors="replace") for each in paths]
-
-
-def list_undone(whole: Sequence[FilePatch], latest: Sequence[FilePatch], edits: Sequence[FilePatch]) -> list[str]:
-    """Return the files in which a checkout has undone work of a session that it had applied.
-
-    That work is part of the merge's base, so no merge brings it back.
-
-    Args:
-        whole: The session's whole change.
-        latest: The session's change since the merge's base.
-        edits: The checkout's change since the merge's base.
-    """
-    by_child, by_lead = ({each.old_path or each.path: each for each in files} for files in (latest, edits))
-    return [each.path for each in whole if _is_undone(each, by_child.get(each.path), by_lead.get(each.path))]
 
 
 def list_kept(change: Sequence[FilePatch], edits: Sequence[FilePatch]) -> list[FilePatch]:
@@ -117,16 +104,6 @@ def list_kept(change: Sequence[FilePatch], edits: Sequence[FilePatch]) -> list[F
         for each in change
         if any(count > 0 < count + later.get(each.path, Counter())[line] for line, count in _count_lines(each).items())
     ]
-
-
-def _is_undone(whole: FilePatch, latest: FilePatch | None, edit: FilePatch | None) -> bool:
-    if edit is None:
-        return False
-    if whole.binary:
-        return latest is None and edit.binary
-    pending = _count_lines(latest) if latest else Counter()
-    later = _count_lines(edit)
-    return any(count * later[line] < 0 and not pending[line] for line, count in _count_lines(whole).items())
 
 
 def _count_lines(file: FilePatch) -> Counter[bytes]:

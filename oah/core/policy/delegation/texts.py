@@ -172,7 +172,8 @@ def describe_merge(name: str, merge: Merge) -> str:
             f"files that you may not change without the user's consent (from the repository's top): {paths}"
         )
     if restored := merge.get("restored"):
-        lines.append(f"This brought back work that your files no longer had, in: {_list_paths(restored)}")
+        advice = 'To keep earlier work out, use apply with only_new="yes" before you edit any file.'
+        lines.append(f"{advice} This brought back work that your files no longer had, in: {_list_paths(restored)}")
     lines += _describe_reworked(merge.get("reworked", ()))
     lines += (f"Warning: {each}" for each in merge.get("notes", ()))
     return "\n".join(lines) or f"Your files already have the change of {name}."
@@ -267,7 +268,8 @@ def describe_git_activity(activity: GitActivity) -> list[str]:
 
 def select_losses(warnings: Sequence[str]) -> list[str]:
     """Return those warnings of a child's run that concern the lead's own work, and that `apply` repeats."""
-    return [each for each in warnings if each.startswith((_RESTORED, _REMOVED, UNCHECKED))]
+    losses = (each for each in warnings if each.startswith((_RESTORED, _REMOVED, UNCHECKED)))
+    return [each.replace(_REMOVED, f"{_REMOVED}, which `oah session apply --undo` restores") for each in losses]
 
 
 def describe_left_behind(paths: Sequence[str], cwd: str) -> str:

@@ -66,8 +66,8 @@ _APPLY = Tool(
     "apply",
     "Merge a finished child's change into your files, and name any conflicts. from_base: also what you undid.",
     ("name",),
-    ("from_base",),
-    {"from_base": ("yes", "no")},
+    ("from_base", "only_new"),
+    {"from_base": ("yes", "no"), "only_new": ("yes", "no")},
 )
 _REREAD = ("name", "page")
 _LIST = Tool("list", "List the children with their state, change and cost.")

@@ -1,12 +1,23 @@
 """The stored record of an apply, and the records that count."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
-from oah.core.model.sessions.applies import WHOLE, ApplyRecord, SessionPatch, order_steps, read_entries
+from oah.core.model.sessions.applies import (
+    WHOLE,
+    ApplyRecord,
+    MergeStart,
+    Position,
+    SessionPatch,
+    choose_start,
+    order_records,
+    read_entries,
+)
+from oah.errors import InvalidRequest
 
-STEP = ApplyRecord(
+RECORD = ApplyRecord(
     name="000001-ses_1",
     changes={WHOLE: SessionPatch(patch=b"\xff\n", digest="d", base="b", head="h"), "run_2": SessionPatch(patch=b"")},
     before={"a": "100644 1"},
@@ -14,6 +25,7 @@ STEP = ApplyRecord(
     conflicts=["a"],
     dropped=["older"],
     seen=["legacy"],
+    restored=[],
 )
 STORED = {
     "changes": {
@@ -28,9 +40,44 @@ STORED = {
 }
 
 
+NEW_RECORD = replace(
+    RECORD,
+    changes={WHOLE: SessionPatch(digest="d", base="b", head="h", tree="t")},
+    position=Position("c", 3),
+    missing={"a": ["f0"]},
+    restored=["a"],
+    is_rejection=True,
+)
+NEW_STORED = STORED | {
+    "changes": {"": {"patch": "", "digest": "d", "base": "t", "head": "h", "tree_base": "b"}},
+    "position": {"head": "c", "moves": 3},
+    "missing": {"a": ["f0"]},
+    "restored": ["a"],
+    "is_rejection": True,
+}
+
+
 def test_record_has_a_fixed_format_that_a_later_release_can_extend():
-    assert json.loads(STEP.encode()) == STORED
-    assert ApplyRecord.decode(STEP.name, json.dumps(STORED | {"new": 1}).encode()) == STEP
+    assert json.loads(NEW_RECORD.encode()) == NEW_STORED
+    assert ApplyRecord.decode(RECORD.name, json.dumps(NEW_STORED | {"new": 1}).encode()) == NEW_RECORD
+
+
+def test_record_of_release_0_10_0_keeps_its_patch():
+    assert ApplyRecord.decode(RECORD.name, json.dumps(STORED).encode()) == RECORD
+    assert json.loads(RECORD.encode()).items() >= STORED.items()
+
+
+@pytest.mark.parametrize(
+    ("from_base", "only_new", "start"),
+    [(False, False, MergeStart.COUNTED), (True, False, MergeStart.BASE), (False, True, MergeStart.LAST)],
+)
+def test_options_choose_the_start(from_base, only_new, start):
+    assert choose_start(from_base=from_base, only_new=only_new) is start
+
+
+def test_both_options_are_refused():
+    with pytest.raises(InvalidRequest, match=r"^from_base and only_new cannot be combined$"):
+        choose_start(from_base=True, only_new=True)
 
 
 @pytest.mark.parametrize(
@@ -51,18 +98,18 @@ def test_zeros_stand_for_a_missing_file():
     assert read_entries(stored) == {"gone": "", ".github/a b": "100755 0abc"}
 
 
-def step(name, **fields):
+def record(name, **fields):
     return ApplyRecord(name=name, changes={}, **fields)
 
 
 @pytest.mark.parametrize(
-    ("steps", "legacy", "order"),
+    ("records", "legacy", "order"),
     [
-        ([step("1"), step("2")], [], "1 2"),
-        ([step("1", seen=["old"])], ["old"], "old 1"),
-        ([step("1", seen=["old"])], ["rollback", "old"], "old 1 rollback"),
-        ([step("1", seen=["old"]), step("2", dropped=["old", "1"])], ["old"], "2"),
+        ([record("1"), record("2")], [], "1 2"),
+        ([record("1", seen=["old"])], ["old"], "old 1"),
+        ([record("1", seen=["old"])], ["rollback", "old"], "old 1 rollback"),
+        ([record("1", seen=["old"]), record("2", dropped=["old", "1"])], ["old"], "old 1 2"),
     ],
 )
-def test_steps_count_in_the_order_of_their_applies(steps, legacy, order):
-    assert [each.name for each in order_steps(steps, [*map(step, legacy)])] == order.split()
+def test_records_count_in_the_order_of_their_applies(records, legacy, order):
+    assert [each.name for each in order_records(records, [*map(record, legacy)])] == order.split()

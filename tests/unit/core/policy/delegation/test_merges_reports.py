@@ -4,7 +4,7 @@ import pytest
 
 from oah.core.model.sessions.applies import ApplyReport
 from oah.core.parsing.patch import split_patch
-from oah.core.policy.delegation.merges import list_kept, list_undone, name_marker, summarize_merge
+from oah.core.policy.delegation.merges import list_kept, name_marker, summarize_merge
 
 
 def edit(lines, path="a", *, header=""):
@@ -26,36 +26,6 @@ def add(path):
 
 def delete(path):
     return edit("-x", path, header="deleted file mode 100644\n")
-
-
-BINARY = split_patch(b"diff --git a/a b/a\nindex 1..2 100644\nGIT binary patch\nliteral 1\nx\n")
-
-
-@pytest.mark.parametrize(
-    ("whole", "latest", "edits", "is_undone"),
-    [
-        (edit("+x"), [], [], False),
-        (edit("+x"), [], edit("-x"), True),
-        (edit("-x"), [], edit("+x"), True),
-        (edit("+x,+y"), [], edit(" same,-y"), True),
-        (edit("+x,+x"), [], edit("-x,-x"), True),
-        pytest.param(edit("+x,@@ -9 +9 @@,+y"), [], edit("-x"), True, id="first-hunk"),
-        (edit("+x"), [], edit("-x", "b"), False),
-        (edit("+x"), [], edit("-y,+z"), False),
-        (edit("+x"), [], edit("+x"), False),
-        pytest.param(edit("+x"), [], edit("-x,+  x"), False, id="indented"),
-        pytest.param(edit("+,+x"), [], edit("-"), False, id="blank-line"),
-        pytest.param(edit(" x"), [], edit("+x"), False, id="context"),
-        pytest.param(edit("+x"), edit("+x"), edit("-x"), False, id="comes-again"),
-        (edit("+x,+y"), edit("+y"), edit("-x"), True),
-        (edit("+x"), [], rename("a", "b", "-x"), True),
-        (BINARY, [], BINARY, True),
-        (BINARY, BINARY, BINARY, False),
-        (BINARY, [], edit("+x"), False),
-    ],
-)
-def test_work_is_undone_if_one_of_its_lines_is_reversed(whole, latest, edits, is_undone):
-    assert list_undone(whole, latest, edits) == ["a"] * is_undone
 
 
 @pytest.mark.parametrize(
@@ -87,11 +57,12 @@ def test_file_is_kept_while_it_has_one_of_the_new_lines(change, edits, is_kept):
         ({"withheld": ["caf\udce9"]}, {"withheld": ["caf\ufffd"]}),
         ({"is_repeat": True, "undone": ["a"]}, {"is_repeat": True, "reworked": ["a"]}),
         ({"files": edit("+x", "back"), "restored": ["a"]}, {"merged": ["back"], "restored": ["a", "back"]}),
+        ({"driver_errors": "not found"}, {"notes": ["a merge driver has failed: not found"]}),
         ({"filtered": ["a"], "copies": "/copies"}, {"filtered": ["/copies/a"]}),
     ],
 )
 def test_lead_gets_each_file_under_its_outcome(outcome, merge):
-    lists = ("merged", "added", "deleted", "conflicts", "withheld", "reworked", "restored", "filtered")
+    lists = ("merged", "added", "deleted", "conflicts", "withheld", "reworked", "restored", "filtered", "notes")
     expected = {name: [] for name in lists} | {"is_repeat": False} | merge
     assert summarize_merge(ApplyReport(**outcome), reverted={"back", "not-merged"}) == expected
 

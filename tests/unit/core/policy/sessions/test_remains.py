@@ -1,117 +1,126 @@
-"""An apply counts while the checkout has something left of it."""
+"""An apply counts if the checkout, or one of its later commits, has something of it."""
 
 from dataclasses import dataclass, field
+from itertools import pairwise
 
 import pytest
 
 from oah.core.model.sessions.applies import ApplyRecord
-from oah.core.policy.sessions import remains
-from oah.core.policy.sessions.remains import Traces
+from oah.core.policy.sessions.remains import Traces, collect_before, count_applies
+
+
+def tree(text):
+    """Return a tree from words such as `a:1`. The entry `1+` has the edit `1` beside another, and `x` rewrites it."""
+    return frozenset(tuple(word.split(":")) for word in text.split())
 
 
 @dataclass
-class ApplyTarget:
-    entries: dict
+class Checkout:
+    """Evidence in which each file has one place to edit."""
+
+    text: str
+    commits: tuple = ()
+    untracked: str = ""
     renames: dict = field(default_factory=dict)
+    merges: int = 0
 
-    def get_entry(self, path):
-        return self.entries.get(path, "")
+    @property
+    def files(self):
+        return tree(self.text)
 
+    def get_entry(self, files, path):
+        return dict(files).get(path, "")
 
-def step(**files):
-    """Return a step that has changed each file from its first entry to its second."""
-    before = {path: old for path, (old, _) in files.items()}
-    after = {path: new for path, (_, new) in files.items()}
-    return ApplyRecord(name="step", changes={}, before=before, after=after)
+    def compare(self, old, new):
+        return {path: (self.get_entry(old, path), self.get_entry(new, path)) for path, _ in old ^ new}
 
+    def find_name(self, files, path):
+        return self.renames[path] if self.renames.get(path) in dict(files) else path
 
-def no_merge():
-    raise AssertionError("the entries decide this case")
+    def edit(self, files, entries):
+        return frozenset((dict(files) | entries).items())
 
+    def find_traces(self, files, old, new):
+        self.merges += 1
+        sides = {self.find_name(files, path): entry for path, (_, entry) in self.compare(old, new).items()}
+        kept = {name for name, entry in sides.items() if self.get_entry(files, name).removesuffix("+") == entry}
+        return Traces(kept, {name for name in sides if self.get_entry(files, name) == "x"})
 
-EDIT = step(a=("old", "new"))
-SECOND_EDIT = step(a=("new", "newer"))
-TWO_FILES = step(a=("old", "new"), b=("old", "new"))
-UNRECORDED = step()
+    def list_leftovers(self, record, paths):
+        return set(self.untracked.split()).intersection(paths) if record.name == "last" else set()
 
-
-def test_first_step_of_a_file_gives_its_earlier_entry():
-    assert remains.collect_before([EDIT, SECOND_EDIT, step(b=("", "new"))]) == {"a": "old", "b": ""}
-
-
-@pytest.mark.parametrize(
-    ("steps", "entries"),
-    [
-        ([EDIT], {"a": "new"}),
-        ([EDIT, SECOND_EDIT], {"a": "newer"}),
-        ([TWO_FILES], {"a": "old", "b": "new"}),
-        ([step(a=("old", ""))], {}),
-    ],
-    ids=["edit", "second edit", "one of two files", "deletion"],
-)
-def test_file_that_is_as_it_was_written_remains(steps, entries):
-    assert remains.has_remains(steps, ApplyTarget(entries), no_merge)
+    def list_commits(self, record, paths):
+        return [(tree(commit), tree(parent)) for commit, parent in self.commits if paths and record.name == "last"]
 
 
-REMAINS = {
-    "reset": ([EDIT], ApplyTarget({"a": "old"}), Traces(set()), False),
-    "edit beside the applied lines": ([EDIT], ApplyTarget({"a": "mine"}), Traces({"a"}), True),
-    "other edit after a reset": ([EDIT], ApplyTarget({"a": "mine"}), Traces(set()), False),
-    "reset to a file that conflicts": ([EDIT], ApplyTarget({"a": "old"}), Traces({"a"}), False),
-    "second step undid the first": ([EDIT, step(a=("new", "old"))], ApplyTarget({"a": "old"}), Traces(set()), False),
-    "trace in a file of no step": ([EDIT], ApplyTarget({"a": "mine"}), Traces({"other"}), False),
-    "rename": ([EDIT], ApplyTarget({"z": "new"}, {"a": "z"}), Traces({"z"}), True),
-    "rename of an added file": ([step(a=("", "new"))], ApplyTarget({"z": "new"}, {"a": "z"}), Traces({"z"}), True),
-    "rewrite": ([EDIT], ApplyTarget({"a": "mine"}), Traces({"a"}, {"a"}), True),
-    "rewrite and rename": ([EDIT], ApplyTarget({"z": "mine"}, {"a": "z"}), Traces({"z"}, {"z"}), True),
-    "rewrite beside a reset": ([TWO_FILES], ApplyTarget({"a": "mine", "b": "old"}), Traces({"a"}, {"a"}), False),
-    "edit beside a reset": ([TWO_FILES], ApplyTarget({"a": "mine", "b": "old"}), Traces({"a"}), True),
-    "rewrite beside a conflict that wrote nothing": (
-        [step(a=("old", "new"), b=("binary", "binary"))],
-        ApplyTarget({"a": "mine", "b": "binary"}),
-        Traces({"a"}, {"a"}),
-        True,
-    ),
-    "unrecorded files with a trace": ([UNRECORDED], ApplyTarget({}), Traces({"a"}, {"a"}), True),
-    "unrecorded files without one": ([UNRECORDED], ApplyTarget({}), Traces(set()), False),
+def count(versions, checkout, **last):
+    """Apply each version onto the one before, and return the number of the last apply that counts."""
+    trees = [*map(tree, versions)]
+    befores = [{path: old for path, (old, _) in checkout.compare(*pair).items()} for pair in pairwise(trees)]
+    fields = [{"name": "earlier", "before": each} for each in befores]
+    fields[-1] |= {"name": "last", **last}
+    return count_applies(checkout, trees, [ApplyRecord(changes={}, **each) for each in fields])
+
+
+ONE_FILE = ["a:0", "a:1"]
+TWO_FILES = ["a:0 b:0", "a:1 b:1"]
+NEW_FILE = ["a:0", "a:1 n:1"]
+TWO_TURNS = ["a:0 b:0", "a:1 b:0", "a:1 b:2"]
+CASES = {
+    "untouched": (ONE_FILE, Checkout("a:1"), 1),
+    "reset": (ONE_FILE, Checkout("a:0"), 0),
+    "edit beside it": (ONE_FILE, Checkout("a:1+"), 1),
+    "other edit after a reset": (ONE_FILE, Checkout("a:0+"), 0),
+    "rewrite": (ONE_FILE, Checkout("a:x"), 1),
+    "rewrite in each file": (TWO_FILES, Checkout("a:x b:x"), 1),
+    "rewrite beside a reset": (TWO_FILES, Checkout("a:x b:0"), 0),
+    "one of two files": (TWO_FILES, Checkout("a:0 b:1"), 1),
+    "deletion": (["a:0 b:0", "a:0"], Checkout("a:0"), 1),
+    "rename": (ONE_FILE, Checkout("z:1", renames={"a": "z"}), 1),
+    "rename of a new file": (["", "n:1"], Checkout("z:1", renames={"n": "z"}), 1),
+    "rename after a reset": (ONE_FILE, Checkout("z:0", renames={"a": "z"}), 0),
+    "reverted commit": (ONE_FILE, Checkout("a:0", commits=[("a:1", "a:0"), ("a:0", "a:1")]), 1),
+    "other commit": (ONE_FILE, Checkout("a:0+", commits=[("a:0+", "a:0")]), 0),
+    "commit whose parent had it": (ONE_FILE, Checkout("a:0", commits=[("a:1+", "a:1")]), 0),
+    "new file without a reset": (NEW_FILE, Checkout("a:0 n:1"), 1),
+    "new file that a reset has left": (NEW_FILE, Checkout("a:0 n:1", untracked="n"), 0),
+    "tracked file beside a leftover": (NEW_FILE, Checkout("a:1 n:1", untracked="n"), 1),
+    "only new files and a reset": (["", "n:1"], Checkout("n:1", untracked="n"), 1),
+    "both turns": (TWO_TURNS, Checkout("a:1 b:2"), 2),
+    "second turn reset": (TWO_TURNS, Checkout("a:1 b:0"), 1),
+    "first turn undone": (TWO_TURNS, Checkout("a:0 b:2"), 2),
+    "both turns reset": (TWO_TURNS, Checkout("a:0 b:0"), 0),
+    "second turn undid the first, then reset": (["a:0 b:0", "a:1 b:0", "a:0 b:2"], Checkout("a:0 b:0"), 0),
+    "same version twice": ([*ONE_FILE, "a:1"], Checkout("a:1"), 2),
+    "same version twice, then reset": ([*ONE_FILE, "a:1"], Checkout("a:0"), 0),
 }
 
 
-@pytest.mark.parametrize(("steps", "files", "traces", "expected"), REMAINS.values(), ids=REMAINS)
-def test_traces_decide_about_files_that_have_changed_since(steps, files, traces, expected):
-    assert remains.has_remains(steps, files, lambda: traces) is expected
+@pytest.mark.parametrize(("versions", "checkout", "expected"), CASES.values(), ids=CASES)
+def test_last_apply_with_evidence_counts(versions, checkout, expected):
+    assert count(versions, checkout) == expected
 
 
-TAKEN_BACK = {
-    "reset": ([EDIT], ApplyTarget({"a": "old"}), set(), ["a"]),
-    "edit beside the applied lines": ([EDIT], ApplyTarget({"a": "mine"}), {"a"}, []),
-    "other edit after a reset": ([EDIT], ApplyTarget({"a": "mine"}), set(), ["a"]),
-    "reset to the first of two versions": ([EDIT, SECOND_EDIT], ApplyTarget({"a": "new"}), {"a"}, ["a"]),
-    "rename": ([EDIT], ApplyTarget({"z": "new"}, {"a": "z"}), {"z"}, []),
-    "unrecorded files with a trace": ([UNRECORDED], ApplyTarget({}), {"a"}, []),
-    "unrecorded files without one": ([UNRECORDED], ApplyTarget({}), set(), ["a"]),
-}
+@pytest.mark.parametrize("text", ["a:1 b:x", "a:0 b:0"])
+def test_files_as_they_were_written_or_as_before_need_no_merge(text):
+    checkout = Checkout(text)
+    count(TWO_FILES, checkout)
+    assert checkout.merges == 0
 
 
-@pytest.mark.parametrize(("steps", "files", "affected", "expected"), TAKEN_BACK.values(), ids=TAKEN_BACK)
-def test_file_is_taken_back_if_its_applied_change_is_gone(steps, files, affected, expected):
-    assert remains.list_taken_back(steps, files, ["a"], lambda: Traces(affected)) == expected
+def test_file_that_was_in_conflict_before_the_apply_is_no_rewrite():
+    assert count(ONE_FILE, Checkout("a:x"), before={"a": "x"}) == 0
 
 
-def test_file_that_no_step_has_written_is_not_taken_back():
-    assert remains.list_taken_back([EDIT], ApplyTarget({}), ["other"], no_merge) == []
+@pytest.mark.parametrize(("text", "expected"), [("a:1+", 1), ("a:0", 0)])
+def test_record_without_its_files_is_judged_by_its_change(text, expected):
+    assert count(ONE_FILE, Checkout(text), before={}) == expected
 
 
-@pytest.mark.parametrize(
-    ("steps", "expected"), [([TWO_FILES], ["a", "renamed"]), ([UNRECORDED], ["a", "renamed", "other"])]
-)
-def test_written_files_are_found_under_either_name(steps, expected):
-    files = ApplyTarget({}, {"a": "z", "renamed": "b"})
-    assert remains.select_written(steps, files, ["a", "renamed", "other"]) == expected
+def test_rejection_always_counts():
+    assert count([*ONE_FILE, "a:1"], Checkout("a:0"), is_rejection=True) == 2
 
 
-def test_reset_file_is_as_before_its_latest_apply():
-    steps = [step(edited=("old", "new"), added=("", "new"), moved=("", "new")), TWO_FILES, SECOND_EDIT]
-    files = ApplyTarget({"a": "new", "b": "old", "edited": "mine", "z": "new"}, {"moved": "z"})
-    paths = ["a", "b", "edited", "added", "moved", "unrecorded"]
-    assert remains.select_reset(steps, files, paths) == ["a", "b", "added", "unrecorded"]
+def test_first_apply_of_a_file_gives_its_earlier_entry():
+    records = [ApplyRecord(name="", changes={}, before=each) for each in ({"a": "0"}, {"a": "1", "b": ""})]
+    assert collect_before(records) == {"a": "0", "b": ""}

@@ -1,0 +1,225 @@
+"""Merge a session's change into the user's checkout, and discard its worktree."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from oah.cli.commands.work.diffs import (
+    DISCARDED,
+    choose_worktree_session,
+    get_last_run_id,
+    unapplied_option,
+    warn_of_gaps,
+)
+from oah.cli.display.output import emit_json, format_cell, json_option
+from oah.cli.errors import Exit, print_warning
+from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.tasks.task_choice import name_session, show_id
+from oah.errors import Conflict, NotFound, OahError
+
+if TYPE_CHECKING:
+    from oah.cli.repositories.local_worktree import LocalWorktree
+    from oah.core import documents
+    from oah.core.model.sessions.applies import ApplyReport, MergeStart
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Options:
+    start: MergeStart
+    unapplied: bool
+    is_dry_run: bool
+    as_json: bool
+
+
+@click.command()
+@click.argument("session_id", metavar="[SESSION]", required=False)
+@click.argument("more", metavar="[SESSION]...", nargs=-1)
+@unapplied_option
+@click.option("--from-base", is_flag=True, help="Merge the whole change again, including the parts that you undid.")
+@click.option("--only-new", is_flag=True, help="Merge only the work since the last apply, whatever became of that.")
+@click.option("--dry-run", is_flag=True, help="Only report what the merge would do.")
+@click.option("--undo", is_flag=True, help="Restore the files as they were before the last apply.")
+@json_option
+@pass_connection
+def apply(connection: Connection, /, session_id: str | None, more: tuple[str, ...], **flags: bool) -> None:
+    """Merge a session's change into the current checkout.
+
+    Your own edits and renames are kept, and nothing is staged or committed. After an error, all files are as before.
+    Exits with 1 if files have conflicts. Afterwards, `oah session discard` removes a session's worktree. Without
+    SESSION, it is the one with a worktree of this checkout. A terminal offers a choice among several.
+
+    Several sessions are applied in order, up to the first conflict. With --json, each then has its report on one line.
+    """
+    from oah.core.model.sessions.applies import choose_start
+
+    if flags["undo"]:
+        if more or any(flags[name] for name in ("unapplied", "from_base", "only_new", "dry_run")):
+            raise click.UsageError("--undo takes at most one SESSION, and no other option than --json")
+        _undo(connection, session_id, as_json=flags["as_json"])
+        return
+    if flags["from_base"] and flags["only_new"]:
+        raise click.UsageError("--from-base and --only-new cannot be combined")
+    if flags["dry_run"] and more:
+        raise click.UsageError("--dry-run takes one SESSION, because each merge depends on the one before")
+    options = _Options(
+        start=choose_start(from_base=flags["from_base"], only_new=flags["only_new"]),
+        unapplied=flags["unapplied"],
+        is_dry_run=flags["dry_run"],
+        as_json=flags["as_json"],
+    )
+    for name in (choose_worktree_session(connection, session_id, hides_applied=True), *more):
+        session = connection.client.session(name)
+        if more:
+            click.echo(f"applying session {name_session(session)}", err=True)
+        _report(session, _merge(connection, session, options), options, indent=None if more else 2)
+
+
+def _merge(connection: Connection, session: documents.Session, options: _Options) -> ApplyReport:
+    from oah.adapters.git.merge_plan import ApplyRequest
+    from oah.cli.repositories.local_checkout import open_checkout
+    from oah.cli.repositories.session_change import add_local_edits, fetch_change
+    from oah.core.model.changes.task import APPLIED
+
+    change = fetch_change(connection.client, session["id"], unapplied=options.unapplied)
+    if (edited := add_local_edits(session, change)) is None:
+        warn_of_gaps(change.runs, change.changes[change.series].patch, unapplied=options.unapplied)
+    change = edited or change
+    with open_checkout(Path.cwd()) as checkout:
+        if checkout.recovery:
+            print_warning(format_cell(checkout.recovery))
+        for pack in change.packs:
+            checkout.add_objects(pack)
+        if {APPLIED, DISCARDED} <= session["metadata"].keys() and not checkout.read_records(session["id"]):
+            print_warning("`discard` has deleted the records of the earlier applies, so the whole change is merged")
+        request = ApplyRequest(
+            session_id=session["id"], changes=change.changes, series=change.series, start=options.start
+        )
+        report = checkout.apply(request, is_dry_run=options.is_dry_run)
+    if not (options.is_dry_run or session.get("active_run_id") or session["queued_count"]):
+        with suppress(OahError):  # Only the list of sessions depends on it, and a key may be read-only.
+            metadata = {**session["metadata"], APPLIED: get_last_run_id(session)}
+            connection.client.update_session(session["id"], metadata=metadata)
+    return report
+
+
+def _report(session: documents.Session, report: ApplyReport, options: _Options, *, indent: int | None) -> None:
+    from oah.cli.display.applied import AppliedSession, describe_report, report_conflicts, report_outcome
+    from oah.cli.repositories.local_worktree import LocalWorktree
+
+    applied = AppliedSession(
+        name=show_id(session["id"]),
+        directory=session.get("directory"),
+        unapplied=options.unapplied,
+        is_dry_run=options.is_dry_run,
+    )
+    if options.as_json:
+        emit_json({"session_id": session["id"], **describe_report(report, applied)}, indent=indent)
+    else:
+        report_outcome(report, applied)
+    worktree = LocalWorktree(session["id"], Path.cwd(), None)
+    if not options.is_dry_run and (commits := worktree.list_own_commits()):
+        click.echo(
+            f"applied the changes without the agent's {_count_commits(commits)}; "
+            f"to keep its messages, undo the changes and run: git merge {worktree.branch}",
+            err=True,
+        )
+    if report.conflicts:
+        report_conflicts(report, applied)
+        click.get_current_context().exit(Exit.FAILED)
+
+
+def _undo(connection: Connection, name: str | None, *, as_json: bool) -> None:
+    from oah.cli.repositories.local_checkout import open_checkout
+    from oah.core.model.changes.task import APPLIED
+
+    with open_checkout(Path.cwd()) as checkout:
+        if checkout.recovery:
+            print_warning(format_cell(checkout.recovery))
+        source, files = checkout.undo(None if name is None else connection.client.session(name)["id"])
+    is_run = source.startswith("run_")
+    action = "brought back the changes of run" if is_run else "undid the last apply of session"
+    click.echo(f"{action} {show_id(source)}", err=True)
+    changes = {click.format_filename(path): "restored" if exists else "deleted" for path, exists in files.items()}
+    if as_json:
+        listed = [{"path": path, "change": change} for path, change in changes.items()]
+        emit_json({"run_id" if is_run else "session_id": source, "files": listed})
+    else:
+        click.echo("".join(f"{change:<8} {format_cell(path)}\n" for path, change in changes.items()), nl=False)
+    with suppress(OahError):  # Only the list of sessions depends on it, and an undo needs no server.
+        metadata = {} if is_run else dict(connection.client.session(source)["metadata"])
+        if metadata.pop(APPLIED, None) is not None:
+            connection.client.update_session(source, metadata=metadata)
+
+
+@click.command()
+@click.argument("session_id", metavar="[SESSION]", required=False)
+@click.argument("more", metavar="[SESSION]...", nargs=-1)
+@click.option("--force", is_flag=True, help="Also discard changes that were not applied.")
+@pass_connection
+def discard(connection: Connection, /, session_id: str | None, more: tuple[str, ...], *, force: bool) -> None:
+    """Close a session, and delete its worktree and branch.
+
+    Run this on the machine that has the repository. Changes that an apply would still bring, and that are on no other
+    branch, are refused without --force. Work that you have applied and then removed is only named. Ignored files are
+    deleted. Without --force, SESSION can be left out as for `oah session apply`.
+    """
+    if force and session_id is None:
+        raise click.UsageError("--force needs a SESSION")
+    for name in (choose_worktree_session(connection, session_id), *more):
+        _discard(connection, name, force=force)
+
+
+def _discard(connection: Connection, session_id: str, *, force: bool) -> None:
+    from oah.cli.display.applied import join_names
+    from oah.cli.repositories.apply_records import forget_applies
+
+    client = connection.client
+    session = client.session(session_id)
+    worktree = _find_idle_worktree(session)
+    work = None if force else worktree.inspect()
+    if work and work.unapplied:
+        raise Conflict(
+            format_cell(
+                f"session {name_session(session)} has changes that were not applied: {join_names(work.unapplied)}"
+            ),
+            hint=format_cell(f"{worktree.explain_saving(work)}, or pass --force to lose the changes"),
+        )
+    client.close_session(session["id"])
+    commits = worktree.list_own_commits()
+    worktree.remove()
+    client.update_session(session["id"], metadata={**session["metadata"], DISCARDED: get_last_run_id(session)})
+    click.echo(f"deleted the worktree and the branch {worktree.branch}")
+    if commits:
+        restore = f"git branch {worktree.branch} {commits[0][:12]}"
+        click.echo(f"the branch had {_count_commits(commits)} of its own; to restore it, run: {restore}", err=True)
+    if work and work.rejected:
+        print_warning(
+            format_cell(
+                f"you have changed or removed the session's work in {join_names(work.rejected)}; "
+                f"to read its version of a file, run: git show {work.tree[:12]}:FILE"
+            )
+        )
+    forget_applies([worktree.repository], [session["id"]], keeps_undo=True)
+
+
+def _find_idle_worktree(session: documents.Session) -> LocalWorktree:
+    from oah.cli.repositories.local_worktree import find_worktree
+
+    name = f"session {name_session(session)}"
+    if (worktree := find_worktree(session)) is None:
+        raise Conflict(f"{name} has no worktree", hint="close it with `oah session close`")
+    if session["active_run_id"] or session["queued_count"]:
+        raise Conflict(f"{name} has unfinished runs", code="session_busy", hint="wait for them, or cancel them")
+    if not worktree.exists():
+        raise NotFound(f"{name} has no worktree or branch in {worktree.repository} on this machine")
+    return worktree
+
+
+def _count_commits(commits: Sequence[str]) -> str:
+    return f"{len(commits)} commit{'s' * (len(commits) != 1)}"
