@@ -133,6 +133,7 @@ class ResultCalls(ClientBase):
         max_tokens: int | None = None,
         max_cost_usd: float | None = None,
         stop_active_runs: bool | None = None,
+        per_person: bool = False,
     ) -> documents.WorkspaceBudget:
         """Replace a workspace's budget. Once it is used up, new runs wait for the next period.
 
@@ -142,6 +143,7 @@ class ResultCalls(ClientBase):
             max_tokens: Limit on input plus output tokens.
             max_cost_usd: Limit on the estimated cost.
             stop_active_runs: Also stop active runs. If omitted, an existing budget keeps its value.
+            per_person: Replace the budget that each person has instead. It refuses that person's submits.
 
         Returns:
             The budget and the usage in its current period.
@@ -152,18 +154,23 @@ class ResultCalls(ClientBase):
         body = omit_none(
             period=period, max_tokens=max_tokens, max_cost_usd=max_cost_usd, stop_active_runs=stop_active_runs
         )
-        return self._fetch(documents.WorkspaceBudget, "PUT", f"/v1/workspaces/{quote_id(workspace)}/budget", body=body)
+        return self._fetch(documents.WorkspaceBudget, "PUT", _budget_url(workspace, per_person=per_person), body=body)
 
-    def remove_budget(self, workspace: Ref) -> documents.WorkspaceBudget:
+    def remove_budget(self, workspace: Ref, *, per_person: bool = False) -> documents.WorkspaceBudget:
         """Remove a workspace's budget, if it has one.
 
         Args:
             workspace: Name or ID of the workspace.
+            per_person: Remove the budget that each person has instead.
 
         Returns:
-            The workspace's ID, with `budget` set to None.
+            The workspace's ID, and the budgets that remain.
         """
-        return self._fetch(documents.WorkspaceBudget, "DELETE", f"/v1/workspaces/{quote_id(workspace)}/budget")
+        return self._fetch(documents.WorkspaceBudget, "DELETE", _budget_url(workspace, per_person=per_person))
+
+
+def _budget_url(workspace: Ref, *, per_person: bool) -> str:
+    return f"/v1/workspaces/{quote_id(workspace)}/budget{'/per-person' if per_person else ''}"
 
 
 def _file_url(session_id: Ref, path: str) -> str:

@@ -34,7 +34,7 @@ PROMPT = """
     list_runs get_run_result list_run_attempts list_run_steps cancel_run cancel_runs annotate_run
     report_step report_progress begin_wait resume_run
     get_run_diff list_run_changes get_session_diff list_session_changes get_session_diff_base
-    list_submitted_runs
+    list_submitted_runs set_person_budget remove_person_budget
     list_usage get_workspace_usage set_workspace_budget remove_workspace_budget get_activity list_agent_offers
     list_workers get_worker list_cordons cordon_worker uncordon_worker drain_worker cordon_pool uncordon_pool drain_pool
     get_recovery get_diagnosis get_controller list_agents list_problems close_breaker release_suspects

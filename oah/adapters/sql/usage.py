@@ -35,7 +35,7 @@ from oah.adapters.sql.workspace_usage import (
     sum_reviews,
 )
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.providers.budget import Budget, BudgetPeriod, BudgetStatus
+from oah.core.model.providers.budget import Budget, BudgetPeriod, BudgetStatus, build_budget
 from oah.core.model.providers.usage import UNKNOWN_USAGE, RepositoryUsage, ReviewCounts, Usage, UsageChange, sum_usage
 from oah.core.model.providers.usage_limit import UsageLimit
 from oah.core.model.runs.report import RunReport, report_from_dict, usage_from_dict
@@ -44,6 +44,7 @@ from oah.ports.store.types import RunFence
 HOLD_MESSAGE = "hold_message"
 """The key in an attempt's `usage` for the provider's explanation of `held_until`."""
 
+_PERSON_BUDGET = (workspaces.c.person_budget_period, workspaces.c.person_max_tokens, workspaces.c.person_max_cost_usd)
 _OF_WORKSPACE = budgets.c.workspace_id == bindparam("workspace")
 _BUDGET = select(budgets, now().label("now")).where(_OF_WORKSPACE)
 _READ_BUDGET = Statement(_BUDGET)
@@ -138,6 +139,23 @@ class UsageRepository(Repository):
             entry = build_audit_entry(by, action, workspace_id, {**values, "workspace_id": workspace_id})
             write_audit_entries(connection, [entry])
             return _enforce_budgets(transaction.hot, [workspace_id]).get(workspace_id)
+
+    def get_person_budget(self, workspace_id: WorkspaceId) -> Budget | None:
+        with self._database.read() as connection:
+            row = connection.execute(select(*_PERSON_BUDGET).where(workspaces.c.id == workspace_id)).first()
+        return None if row is None else build_budget(*row)
+
+    def set_person_budget(self, workspace_id: WorkspaceId, budget: Budget | None, *, by: str) -> None:
+        values = (None,) * 3 if budget is None else (budget.period.value, budget.max_tokens, budget.max_cost_usd)
+        change = update(workspaces).filter_by(id=workspace_id).values(dict(zip(_PERSON_BUDGET, values, strict=True)))
+        if budget is None:
+            change = change.where(workspaces.c.person_budget_period.is_not(None))
+        action = "workspace.person_budget_removed" if budget is None else "workspace.person_budget_set"
+        data = {} if budget is None else dict(zip(("period", "max_tokens", "max_cost_usd"), values, strict=True))
+        with self._database.write() as connection:
+            if connection.execute(change).rowcount:
+                entry = build_audit_entry(by, action, workspace_id, {**data, "workspace_id": workspace_id})
+                write_audit_entries(connection, [entry])
 
     def record_usage(self, fence: RunFence, total: Usage, model: str = "") -> None:
         with self._hot_transaction([fence.session_id]) as transaction:

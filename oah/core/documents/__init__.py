@@ -112,6 +112,7 @@ from oah.core.documents.results import (
     EnvironmentFile,
     FileEntry,
     FileWarning,
+    PersonBudget,
     Publication,
     RepositoryUsage,
     Usage,
@@ -168,6 +169,7 @@ from oah.core.documents.system import FieldError, Health, Problem, Readiness
 from oah.core.options import Attachment, McpServer, PublishOptions, RepositoryOptions
 
 __all__ = [
+    "PersonBudget",
     "ConversationSummary",
     "Erasure",
     "Child",

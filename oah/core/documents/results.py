@@ -114,11 +114,22 @@ class Budget(TypedDict):
     resets_at: Annotated[Timestamp, "End of the current period."]
 
 
+class PersonBudget(TypedDict):
+    """The limits that each person has in a workspace."""
+
+    period: Annotated[Literal["day", "week", "month"], "Calendar period in UTC."]
+    max_tokens: Annotated[int | None, "Limit on input plus output tokens."]
+    max_cost_usd: Annotated[float | None, "Limit on the estimated cost."]
+    exhausted_by: Annotated[list[str], "The actors whose submits are refused."]
+    resets_at: Annotated[Timestamp, "End of the current period."]
+
+
 class WorkspaceBudget(TypedDict):
     """A workspace's budget."""
 
     workspace_id: Annotated[str, "ID of the workspace."]
     budget: Annotated[Budget | None, "The budget; null if there is none."]
+    person_budget: NotRequired[Annotated[PersonBudget, "Each person's budget, if there is one. Lists leave it out."]]
 
 
 class RepositoryUsage(TypedDict):

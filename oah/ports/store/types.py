@@ -95,6 +95,8 @@ class AcceptedRun:
     """The active run that `interrupt` or `rollback` asked to stop."""
     steer: RunId | None = None
     """Request ID of the steer command, if no run was created. `run` is then the active run."""
+    warning: str | None = None
+    """A warning that the submitter's budget is nearly used up. The run gets it too."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from typing import assert_never
 
 from oah.core.model.watches.forge import Comment, Item, ItemRef, Person, PullSummary
 from oah.core.model.watches.watch import Proposal, Thread, Watch
+from oah.core.policy.providers import person_budget
 from oah.core.policy.watches import decision as policy
 from oah.core.policy.watches import reading
 from oah.core.policy.watches.view import (
@@ -27,7 +28,7 @@ from oah.core.policy.watches.view import (
     Submit,
     ThreadView,
 )
-from oah.errors import AgentError, Forbidden, InvalidRequest, PayloadTooLarge
+from oah.errors import AgentError, Forbidden, InvalidRequest, LimitReached, PayloadTooLarge
 from oah.ports.forge_projects import Project
 from oah.ports.store.watches import ThreadStore
 from oah.ports.telemetry import Telemetry
@@ -202,7 +203,9 @@ class ThreadReconciler:
         briefing = builder.build(action, view.linked)
         try:
             saved = self.sessions.submit(watch, view.item, briefing)
-        except (InvalidRequest, Forbidden, PayloadTooLarge) as error:
+        except (InvalidRequest, Forbidden, PayloadTooLarge, LimitReached) as error:
+            if isinstance(error, LimitReached) and error.code != person_budget.EXHAUSTED:
+                raise
             reason = f"{error.message}; {error.hint}" if action.is_automatic_review and error.hint else error.message
             return self._record(watch, policy.refuse(view.thread, action, reason))
         if saved is not None:

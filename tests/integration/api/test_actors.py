@@ -6,9 +6,10 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.main import oah
-from oah.client import AsyncClient, Client
+from oah.client import ApiWarning, AsyncClient, Client
 from oah.core.model.providers.usage import Usage
-from oah.errors import Forbidden, InvalidRequest
+from oah.core.options import SUBMIT_WARNING
+from oah.errors import Forbidden, InvalidRequest, LimitReached
 from oah.ports.store.runs.questions import NewQuestion
 from oah.ports.store.runs.steps import RunCaller
 from oah.ports.store.types import NewRun, SubmitLimits
@@ -187,3 +188,51 @@ def test_runs_can_be_listed_by_their_end(apis):
     assert ids(apis.client("foreigner"), ended_since="1h") == []
     apis.client("operator").requeue(late)
     assert ids(ended_since=since) == [other]
+
+
+@pytest.mark.filterwarnings("error::oah.client.ApiWarning")
+def test_persons_budget_refuses_only_that_persons_new_runs(apis):
+    def budget(*words):
+        env = {"OAH_API_KEY": apis.secrets["admin"], "OAH_API_URL": apis.url}
+        return CliRunner().invoke(oah, ["workspace", "budget", "default", *words], env=env).output
+
+    runner = apis.client("runner")
+    ann, session = runner.acting_for("ann"), runner.create_session("shell")
+    assert budget("--per-person", "--max-cost", "10").startswith("each person has $10.00 per month")
+    ann.submit(session, "one", idempotency_key="one")
+    apis.settle(spend(apis, session, input_tokens=1, cost_usd=8))
+    with pytest.warns(ApiWarning, match=r"nearly used up: \$8.00 of \$10.00"):
+        ann.submit(session, "two")
+    with pytest.warns(ApiWarning):
+        accepted = ann.submit(session, "three")
+    started = spend(apis, session, input_tokens=1, cost_usd=3)
+    assert "nearly used up" in started.run.options[SUBMIT_WARNING]
+
+    with pytest.raises(LimitReached, match=r"\$11.00 of \$10.00 per month, until \d{4}-\d\d-01") as refusal:
+        ann.submit(session, "four", on_busy="interrupt")
+    assert (refusal.value.code, runner.run(started.run.id)["cancel_requested_at"]) == ("person_budget_exhausted", None)
+    assert ann.submit(session, "one", idempotency_key="one")["replayed"]
+    with Client(apis.url, run_key(apis.fence(started))) as inside:
+        inside.submit(inside.create_session("shell"), "child")
+    runner.acting_for("bo").submit(session, "five")
+    runner.submit(session, "six")
+    apis.settle(started)
+    assert apis.work(session["id"]) == accepted["id"]
+    assert budget().strip().endswith(f"used up by {ann.identity()['actor']}")
+
+    assert "5,000 tokens and $10.00" in budget("--per-person", "--max-tokens", "5000")
+    assert budget("--per-person", "--remove") == "no budget\n"
+    ann.submit(session, "seven")
+    actions = [each["action"] for each in apis.client().audit(subject="default") if "budget" in each["action"]]
+    assert actions == [f"workspace.person_budget_{each}" for each in ("removed", "set", "set")]
+
+
+def test_usage_of_an_earlier_period_does_not_count(api):
+    ann = api.client("runner").acting_for("ann")
+    ann.submit(session := ann.create_session("shell"), "one")
+    api.settle(spend(api, session, input_tokens=100))
+    api.client().set_budget("default", period="day", max_tokens=100, per_person=True)
+    with pytest.raises(LimitReached):
+        ann.submit(session, "two")
+    RawDatabase(api.store_url).query("UPDATE actor_usage SET day = '2020-01-01'")
+    assert ann.submit(session, "two")["status"] == "queued"

@@ -16,6 +16,7 @@ from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.adapters.sql.db.rows import decode_holds, decode_json
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import WorkspaceId
+from oah.core.model.providers.budget import Budget, build_budget
 from oah.core.model.record import record
 from oah.core.model.runs.run import ReadyClass
 from oah.core.model.sessions.session import HoldReason, SessionState
@@ -38,17 +39,19 @@ class SubmitSession:
     """Next position at the front of the queue; counts down."""
     rate: Rate | None = None
     """The workspace's submit rate limit."""
+    person_budget: Budget | None = None
 
 
 SUBMIT_COLUMNS = """s.id, s.workspace_id, s.pool, s.agent, s.state, s.holds, s.next_position, s.queued_count,
-  s.event_seq, s.front_position, w.max_queued_runs, w.runs_per_minute, w.runs_burst"""
+  s.event_seq, s.front_position, w.max_queued_runs, w.runs_per_minute, w.runs_burst,
+  w.person_budget_period, w.person_max_tokens, w.person_max_cost_usd"""
 """The columns of session `s` and its workspace `w` that a submit needs."""
 
 
 @row_decoder
 def submit_session_from_row(row: Sequence[Any]) -> SubmitSession:
     """Decode `SUBMIT_COLUMNS`."""
-    _, workspace, pool, agent, state, holds, position, queued, number, front, cap, per_minute, burst = row
+    _, workspace, pool, agent, state, holds, position, queued, number, front, cap, per_minute, burst, *budget = row
     lane, rate = Lane(pool, agent), build_rate(per_minute, burst)
     return SubmitSession(
         workspace,
@@ -61,6 +64,7 @@ def submit_session_from_row(row: Sequence[Any]) -> SubmitSession:
         number,
         front,
         rate,
+        build_budget(*budget),
     )
 
 

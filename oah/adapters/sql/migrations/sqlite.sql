@@ -938,7 +938,7 @@ CREATE TABLE workspaces (
 	weight INTEGER DEFAULT '1' NOT NULL,
 	max_active_runs INTEGER,
 	max_queued_runs INTEGER,
-	created_at BIGINT NOT NULL, recovery_strategy TEXT, recovery_max_attempts INTEGER, answers JSON, worktree JSON, runs_per_minute INTEGER, runs_burst INTEGER, defaults JSON, allowed_hosts JSON, idle_session_days INTEGER,
+	created_at BIGINT NOT NULL, recovery_strategy TEXT, recovery_max_attempts INTEGER, answers JSON, worktree JSON, runs_per_minute INTEGER, runs_burst INTEGER, defaults JSON, allowed_hosts JSON, idle_session_days INTEGER, person_budget_period TEXT, person_max_tokens BIGINT, person_max_cost_usd DOUBLE,
 	CONSTRAINT pk_workspaces PRIMARY KEY (id),
 	CONSTRAINT uq_workspaces_name UNIQUE (name)
 );
@@ -1193,10 +1193,10 @@ CREATE UNIQUE INDEX ux_worker_commands_request_id ON worker_commands (request_id
 
 INSERT INTO oah_schema_compatibility VALUES ('0.1.0');
 
-INSERT INTO oah_schema_revision VALUES ('0033');
+INSERT INTO oah_schema_revision VALUES ('0034');
 
 INSERT INTO oah_schema_version VALUES ('0010');
 
 INSERT INTO storage_formats VALUES ('shared_bases');
 
-INSERT INTO workspaces VALUES ('default', 'default', 1, NULL, NULL, now_us(), NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
+INSERT INTO workspaces VALUES ('default', 'default', 1, NULL, NULL, now_us(), NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL);

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.sql.db.database import Database
@@ -23,6 +23,7 @@ from oah.adapters.sql.db.statements import (
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.runs.child_limits import ChildLimits
+from oah.adapters.sql.runs.person_budgets import PersonBudgets
 from oah.adapters.sql.runs.queued_counts import RecentQueuedCounts, has_headroom
 from oah.adapters.sql.runs.rate_limits import BatchRateLimiter
 from oah.adapters.sql.schema.runs import CLASS_RANKS
@@ -30,7 +31,7 @@ from oah.core.model.ids import EpochId, RunId, WorkerId, WorkspaceId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import OnBusy, ReadyClass, Run, RunStatus, StopReason
 from oah.core.model.sessions.session import SessionState
-from oah.core.options import MOVED_FROM
+from oah.core.options import MOVED_FROM, SUBMIT_WARNING, RunOptions
 from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.errors import Conflict, Forbidden, InvalidRequest, LimitReached, NotFound, RequestError
 from oah.ports.store.fleet.commands import CommandKind
@@ -100,7 +101,7 @@ class SubmitBatch:
         recent: RecentQueuedCounts | None = None,
     ) -> None:
         self._sql = sql
-        self._items = members
+        self._items = list(members)
         self._limits = limits
         # The locks, the counts and the idempotency keys share one round trip.
         read_sessions = self._lock_and_count(recent or RecentQueuedCounts())
@@ -110,8 +111,10 @@ class SubmitBatch:
         self._results: list[AcceptedRun | RequestError | None] = [None] * len(members)
         self._rows: dict[int, RunRow] = {}
         self._stopped: dict[int, InterruptedRun] = {}
+        self._warnings: dict[int, str] = {}
         self._rate_limiter = BatchRateLimiter(sql, ())
         self._child_limits = ChildLimits(sql, ())
+        self._budgets = PersonBudgets(sql)
 
     def run(self) -> list[AcceptedRun | RequestError]:
         """Evaluate each item, write the accepted runs and return all results."""
@@ -240,10 +243,14 @@ class SubmitBatch:
     def _decide(self, index: int, item: BatchItem, busy: set[str]) -> None:
         state = self._find_session(item)
         assert state is not None  # unknown sessions were rejected earlier
-        new = item.new
+        new = self._add_warning(index, state)
         active = self._sql.active_run(new.session_id) if new.on_busy in NEEDS_ACTIVE else None
         steers = new.on_busy is OnBusy.STEER and active is not None and not active.stopping
-        refusal = _check_stop_permission(new, active) or self._check_admission(new, state, busy, queues=not steers)
+        refusal = (
+            _check_stop_permission(new, active)
+            or self._budgets.find_refusal(new, state.person_budget)
+            or self._check_admission(new, state, busy, queues=not steers)
+        )
         if refusal is not None:
             self._results[index] = refusal
             return
@@ -295,6 +302,17 @@ class SubmitBatch:
             state.next_position += 1
         state.queued += 1
         self._queued_by_workspace[new.workspace_id] += 1
+
+    def _add_warning(self, index: int, state: SubmitSession) -> NewRun:
+        """Return an item's run, with a warning if its submitter is near the budget."""
+        item = self._items[index]
+        warning = self._budgets.find_warning(item.new, state.person_budget)
+        if warning is not None:
+            text = "; ".join(filter(None, (str(item.new.options.get(SUBMIT_WARNING, "")), warning)))
+            options = cast(RunOptions, {**item.new.options, SUBMIT_WARNING: text})
+            self._items[index] = item._replace(new=replace(item.new, options=options))
+            self._warnings[index] = warning
+        return self._items[index].new
 
     def _stop(self, new: NewRun, active: ActiveRow, state: SubmitSession) -> InterruptedRun:
         """Ask the session's active run to stop for a new run.
@@ -352,9 +370,9 @@ class SubmitBatch:
             timing = inserted[row.id]
             run = _build_run(self._items[index].new, row, timing)
             accepted = self._build_accepted(run, timing.due_in, number=row.number)
-            self._results[index] = (
-                replace(accepted, stopped=self._stopped[index]) if index in self._stopped else accepted
-            )
+            if index in self._stopped or index in self._warnings:
+                accepted = replace(accepted, stopped=self._stopped.get(index), warning=self._warnings.get(index))
+            self._results[index] = accepted
         return [self._resolve_result(index, item, first_by_key) for index, item in enumerate(self._items)]
 
     def _release_unused_keys(self, first_by_key: dict[tuple[str, str], int]) -> None:

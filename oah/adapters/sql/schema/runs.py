@@ -10,6 +10,7 @@ from sqlalchemy import (
     BigInteger,
     Boolean,
     Column,
+    Double,
     ForeignKey,
     Index,
     Integer,
@@ -72,6 +73,10 @@ workspaces = Table(
     Column("defaults", Json),
     Column("allowed_hosts", Json),
     Column("idle_session_days", Integer),
+    # Each person's budget. A submit reads it with the session, so a workspace without one costs no query.
+    Column("person_budget_period", Text),
+    Column("person_max_tokens", BigInteger),
+    Column("person_max_cost_usd", Double),
 )
 
 # Sharded count of each workspace's queued runs; the total is the sum over `part`. Processes update different shards so

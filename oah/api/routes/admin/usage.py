@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from datetime import date
+from dataclasses import replace
+from datetime import UTC, date, datetime
 from typing import Annotated
 
 from fastapi import APIRouter, Query
@@ -17,7 +18,9 @@ from oah.api.schemas.responses import format_timestamp, json_response, offset_pa
 from oah.api.schemas.results import usage_document
 from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.access.actor import is_person
 from oah.core.model.access.workspace import Scope
+from oah.core.model.ids import WorkspaceId
 from oah.core.model.providers.budget import Budget, BudgetPeriod, BudgetStatus
 from oah.core.model.providers.usage import RepositoryUsage, sum_usage
 from oah.core.policy.monitoring.attribution import add_unattributed
@@ -28,9 +31,11 @@ from oah.services.dispatch.caps import try_sync_limits
 
 router = APIRouter(prefix="/v1", tags=["tenancy"])
 
+_PER_PERSON = "/workspaces/{workspace}/budget/per-person"
 
-class BudgetBody(Body):
-    """A budget with at least one limit."""
+
+class PersonBudgetBody(Body):
+    """A budget for each person, with at least one limit."""
 
     period: BudgetPeriod = Field(
         default=BudgetPeriod.MONTH, description="Calendar period in UTC. Weeks start on Monday."
@@ -39,6 +44,17 @@ class BudgetBody(Body):
     max_cost_usd: float | None = Field(
         default=None, gt=0, le=10**9, description="Limit on the estimated cost, in US dollars."
     )
+
+    def to_budget(self) -> Budget:
+        """Return the period and the limits. Raises InvalidRequest."""
+        if self.max_tokens is None and self.max_cost_usd is None:
+            raise InvalidRequest("a budget needs max_tokens, max_cost_usd or both")
+        return Budget(self.period, self.max_tokens, self.max_cost_usd)
+
+
+class BudgetBody(PersonBudgetBody):
+    """A budget with at least one limit."""
+
     stop_active_runs: bool | None = Field(
         default=None,
         description="Also stop active runs. If omitted, a budget keeps its value, and a new one has false.",
@@ -96,7 +112,7 @@ def get_workspace_usage(
             "agents": {agent: usage_document(usage) for agent, usage in by_agent.items()},
             "actors": {name: usage_document(sum_usage(each.values())) for name, each in by_actor.items()},
             "repositories": {name: _repository_document(each) for name, each in by_repository.items()},
-            "budget": _budget_status_document(store.usage.get_budget(workspace_id)),
+            **_describe_budgets(state, workspace_id, store.usage.get_budget(workspace_id)),
         }
     )
 
@@ -104,14 +120,13 @@ def get_workspace_usage(
 @router.put("/workspaces/{workspace}/budget", **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
 def set_workspace_budget(workspace: PathId, body: BudgetBody, state: ApiStateDep, caller: Caller) -> Response:
     """Set a workspace's budget. Once it is used up, new runs wait for the next period."""
-    if body.max_tokens is None and body.max_cost_usd is None:
-        raise InvalidRequest("a budget needs max_tokens, max_cost_usd or both")
+    budget = body.to_budget()
     stops = body.stop_active_runs
     if stops is None:  # A client that does not know the field must not turn the protection off.
         store = state.context.store
         earlier = store.usage.get_budget(workspaces.resolve(store.access, workspace, caller.workspace_id))
         stops = earlier is not None and earlier.budget.stop_active_runs
-    return _replace_budget(state, caller, workspace, Budget(body.period, body.max_tokens, body.max_cost_usd, stops))
+    return _replace_budget(state, caller, workspace, replace(budget, stop_active_runs=stops))
 
 
 @router.delete("/workspaces/{workspace}/budget", **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
@@ -120,12 +135,50 @@ def remove_workspace_budget(workspace: PathId, state: ApiStateDep, caller: Calle
     return _replace_budget(state, caller, workspace, None)
 
 
+@router.put(_PER_PERSON, **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
+def set_person_budget(workspace: PathId, body: PersonBudgetBody, state: ApiStateDep, caller: Caller) -> Response:
+    """Give each person a budget in a workspace. Once it is used up, that person's submits are refused."""
+    return _replace_person_budget(state, caller, workspace, body.to_budget())
+
+
+@router.delete(_PER_PERSON, **returns(documents.WorkspaceBudget), **needs_scope(Scope.ADMIN))
+def remove_person_budget(workspace: PathId, state: ApiStateDep, caller: Caller) -> Response:
+    """Remove the budget that each person has in a workspace."""
+    return _replace_person_budget(state, caller, workspace, None)
+
+
 def _replace_budget(state: ApiState, caller: Principal, workspace: str, budget: Budget | None) -> Response:
     store = state.context.store
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     status = store.usage.set_budget(workspace_id, budget, by=caller.actor)
     try_sync_limits(store.pauses, store.access, state.context.broker, state.epoch())
-    return json_response({"workspace_id": workspace_id, "budget": _budget_status_document(status)})
+    return json_response(_describe_budgets(state, workspace_id, status))
+
+
+def _replace_person_budget(state: ApiState, caller: Principal, workspace: str, budget: Budget | None) -> Response:
+    store = state.context.store
+    workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
+    store.usage.set_person_budget(workspace_id, budget, by=caller.actor)
+    return json_response(_describe_budgets(state, workspace_id, store.usage.get_budget(workspace_id)))
+
+
+def _describe_budgets(
+    state: ApiState, workspace_id: WorkspaceId, status: BudgetStatus | None
+) -> documents.WorkspaceBudget:
+    store = state.context.store
+    document: documents.WorkspaceBudget = {"workspace_id": workspace_id, "budget": _budget_status_document(status)}
+    if (budget := store.usage.get_person_budget(workspace_id)) is not None:
+        start, end = budget.period.bounds(datetime.fromtimestamp(store.now(), UTC))
+        used = store.usage.usage_by_actor(workspace_id, since=start.date())
+        people = {actor: sum_usage(by_agent.values()) for actor, by_agent in used.items() if is_person(actor)}
+        document["person_budget"] = {
+            "period": budget.period.value,
+            "max_tokens": budget.max_tokens,
+            "max_cost_usd": budget.max_cost_usd,
+            "exhausted_by": [actor for actor, usage in people.items() if budget.is_exhausted_by(usage)],
+            "resets_at": format_timestamp(end),
+        }
+    return document
 
 
 def _repository_document(totals: RepositoryUsage) -> documents.RepositoryUsage:

@@ -13,6 +13,7 @@ from oah.api.auth import Caller, Principal, needs_scope, needs_scope_or_parent
 from oah.api.dependencies.holds import hold_thread
 from oah.api.dependencies.keyed_sessions import build_keyed_sessions, warn_of_unapplied_fields
 from oah.api.dependencies.run_scope import get_run_lineage
+from oah.api.middleware.warnings import HEADER
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import BatchBody, BatchItem, Filter, KeyedRunBody, PathId, RunBody, validate_id
 from oah.api.schemas.requests import session_id as parse_session_id
@@ -131,6 +132,8 @@ def _accepted_response(accepted: AcceptedRun, extra: Document) -> Response:
     headers = {"location": f"/v1/runs/{accepted.run.id}"}
     if accepted.replayed:
         headers["idempotent-replayed"] = "true"
+    if accepted.warning is not None:
+        headers[HEADER.decode()] = accepted.warning
     return json_response({**receipt_document(accepted), "replayed": accepted.replayed, **extra}, 202, headers)
 
 

@@ -88,8 +88,8 @@ def usage(
         columns.append(("KEY NAME", lambda row: key_names.get(split_key_actor(row["actor"])[0])))
     print_list(rows, columns, as_json=False)
     for name, report in reports.items():
-        if report["budget"]:
-            click.echo(f"{name}: {_describe_budget(report['budget'])}")
+        for line in _describe_budgets(report):
+            click.echo(f"{name}: {line}")
 
 
 def _list_groups(report: documents.WorkspaceUsage, by: str) -> list[tuple[str, Mapping[str, object]]]:
@@ -119,6 +119,7 @@ def _read_key_names(client: Client) -> dict[str, str]:
 @click.option(
     "--stop-active-runs/--no-stop-active-runs", default=None, help="Also stop active runs once the budget is used up."
 )
+@click.option("--per-person", is_flag=True, help="Change or remove the budget that each person has.")
 @click.option("--remove", is_flag=True, help="Remove the budget.")
 @json_option
 @pass_connection
@@ -131,30 +132,48 @@ def budget(
     max_cost: float | None,
     period: str | None,
     stop_active_runs: bool | None,
+    per_person: bool,
     remove: bool,
     as_json: bool,
 ) -> None:
     """Show, change or remove a workspace's budget.
 
-    Once it is used up, new runs wait for the next period. Options that are left out keep their value.
+    Once it is used up, new runs wait for the next period. A person whose own budget is used up cannot submit.
+    Options that are left out keep their value.
     """
     changes = omit_unset(period=period, max_tokens=max_tokens, max_cost_usd=max_cost)
     if stop_active_runs is not None:
+        if per_person:
+            raise click.UsageError("a person's budget does not stop active runs")
         changes["stop_active_runs"] = stop_active_runs
     if remove and changes:
         raise click.UsageError("--remove cannot be combined with a limit or a period")
     if max_cost is not None and math.isnan(max_cost):
         raise click.UsageError("--max-cost must be a number")
     client = connection.client
-    result: documents.WorkspaceBudget = client.remove_budget(workspace) if remove else client.usage(workspace)
+    result: documents.WorkspaceBudget
+    result = client.remove_budget(workspace, per_person=per_person) if remove else client.usage(workspace)
     if changes:
-        current: Mapping[str, object] = result["budget"] or {}
+        current: Mapping[str, object] = (result.get("person_budget") if per_person else result["budget"]) or {}
         kept = {name: current.get(name) for name in ("period", "max_tokens", "max_cost_usd")}
-        result = client.set_budget(workspace, **omit_unset(**kept) | changes)
+        result = client.set_budget(workspace, per_person=per_person, **omit_unset(**kept) | changes)
     if as_json:
-        emit_json({"workspace_id": result["workspace_id"], "budget": result["budget"]})
+        personal = omit_unset(person_budget=result.get("person_budget"))
+        emit_json({"workspace_id": result["workspace_id"], "budget": result["budget"], **personal})
     else:
-        click.echo(_describe_budget(result["budget"]) if result["budget"] else "no budget")
+        click.echo("\n".join(_describe_budgets(result)) or "no budget")
+
+
+def _describe_budgets(budgets: documents.WorkspaceBudget) -> list[str]:
+    own = [_describe_budget(budgets["budget"])] if budgets["budget"] else []
+    return [*own, _describe_person_budget(budgets["person_budget"])] if "person_budget" in budgets else own
+
+
+def _describe_person_budget(limits: documents.PersonBudget) -> str:
+    tokens, cost = limits["max_tokens"], limits["max_cost_usd"]
+    amounts = " and ".join(filter(None, (f"{tokens:,} tokens" if tokens else "", f"${cost:,.2f}" if cost else "")))
+    refused = f"; used up by {', '.join(limits['exhausted_by'])}" if limits["exhausted_by"] else ""
+    return f"each person has {amounts} per {limits['period']}; resets at {limits['resets_at'][:10]} 00:00 UTC{refused}"
 
 
 def _describe_gap(totals: Mapping[str, object]) -> str:

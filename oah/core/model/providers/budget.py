@@ -1,4 +1,4 @@
-"""Limits on the tokens and cost that a workspace may use per calendar period."""
+"""Limits on the tokens and cost that a workspace, or each person in it, may use per calendar period."""
 
 from __future__ import annotations
 
@@ -39,8 +39,12 @@ class Budget:
 
     def is_exhausted_by(self, used: Usage) -> bool:
         """Return whether either limit has been reached. Unknown usage does not count."""
+        return self.measure_share(used) >= 1
+
+    def measure_share(self, used: Usage) -> float:
+        """Return the used share of the limit that is nearer."""
         pairs = ((used.total_tokens, self.max_tokens), (used.cost_usd, self.max_cost_usd))
-        return any(limit is not None and (value or 0) >= limit for value, limit in pairs)
+        return max(((value or 0) / limit for value, limit in pairs if limit), default=0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,3 +59,8 @@ class BudgetStatus:
     def exhausted(self) -> bool:
         """Whether the budget is used up, so that new runs wait until `resets_at`."""
         return self.budget.is_exhausted_by(self.used)
+
+
+def build_budget(period: str | None, max_tokens: int | None, max_cost_usd: float | None) -> Budget | None:
+    """Return the budget in stored values, or None if there is no period."""
+    return None if period is None else Budget(BudgetPeriod(period), max_tokens, max_cost_usd)

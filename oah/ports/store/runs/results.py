@@ -77,6 +77,14 @@ class UsageStore(Protocol):
         """Replace or remove the budget, with an audit entry. Usage from earlier in the period counts towards it."""
         ...
 
+    def get_person_budget(self, workspace_id: WorkspaceId) -> Budget | None:
+        """Return the budget that each person has in the workspace, or None if there is none."""
+        ...
+
+    def set_person_budget(self, workspace_id: WorkspaceId, budget: Budget | None, *, by: str) -> None:
+        """Replace or remove each person's budget, with an audit entry. Earlier usage in the period counts."""
+        ...
+
     def record_usage(self, fence: RunFence, total: Usage, model: str = "") -> None:
         """Raise an attempt's usage to `total`, and add the difference to its run, session and workspace.
 

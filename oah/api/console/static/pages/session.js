@@ -149,8 +149,9 @@ function useLimits(run) {
 }
 
 /** Show the session's cost, the limits of its last run, and the workspace's budget. */
-function Spending(/** @type {Props} */ { session: { usage, workspace_id }, latest: [run] }) {
-  const budget = useApi(`workspaces/${workspace_id}/usage`, {}, 30_000).data?.budget;
+function Spending(/** @type {Props} */ { session, latest: [run] }) {
+  const { usage } = session.conversation ?? session;
+  const budget = useApi(`workspaces/${session.workspace_id}/usage`, {}, 30_000).data?.budget;
   const parts = [
     usage.cost_usd != null && cost(usage),
     usage.output_tokens != null && `${tokens(usage)} tokens`,
