@@ -84,3 +84,32 @@ class ExecuteOptions(SessionArguments, RunArguments, total=False):
     command: bool
     metadata: Mapping[str, Any] | None
     idempotency_key: str | UUID | None
+
+
+class SubmitItem(RunArguments, total=False):
+    """One run for `Client.submit_many`.
+
+    `session_id` and `input` are required. An idempotency key is generated if omitted. An item also takes the further
+    run options.
+    """
+
+    session_id: Ref
+    input: str | Path
+    idempotency_key: str
+    run_class: str
+    delay_seconds: float
+    timeout_seconds: float
+    run_at: datetime
+    deadline: datetime
+    start_timeout_seconds: float
+    idle_timeout_seconds: float
+    step_timeout_seconds: float
+    max_retries: int
+    retry: Mapping[str, Any]
+    recovery: Mapping[str, Any]
+    order: str
+    on_busy: OnBusy
+    parent_run_id: Ref
+    command: bool
+    priority: int
+    metadata: Mapping[str, Any]

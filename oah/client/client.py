@@ -27,7 +27,7 @@ import httpx
 
 from oah.client.access import AccessCalls
 from oah.client.agent_messages import AgentMessageCalls
-from oah.client.arguments import ExecuteOptions, OnBusy, RunArguments, RunFilters
+from oah.client.arguments import ExecuteOptions, OnBusy, RunArguments, RunFilters, SubmitItem
 from oah.client.attachments import AttachmentEncoder, FileCalls
 from oah.client.base import format_timestamp, omit_none, quote_id, reject_unknown, to_seconds
 from oah.client.bus import BusCalls
@@ -62,35 +62,6 @@ __all__ = ["Client", "Event", "SubmitItem", "TERMINAL"]
 TERMINAL = frozenset({"completed", "failed", "cancelled", "timed_out"})
 _LONG_POLL_SECONDS = 1.0
 """A run that finishes within this time costs `wait` one request and no event stream."""
-
-
-class SubmitItem(RunArguments, total=False):
-    """One run for `Client.submit_many`.
-
-    `session_id` and `input` are required. An idempotency key is generated if omitted. An item also takes the further
-    run options.
-    """
-
-    session_id: Ref
-    input: str | Path
-    idempotency_key: str
-    run_class: str
-    delay_seconds: float
-    timeout_seconds: float
-    run_at: datetime
-    deadline: datetime
-    start_timeout_seconds: float
-    idle_timeout_seconds: float
-    step_timeout_seconds: float
-    max_retries: int
-    retry: Mapping[str, Any]
-    recovery: Mapping[str, Any]
-    order: str
-    on_busy: OnBusy
-    parent_run_id: Ref
-    command: bool
-    priority: int
-    metadata: Mapping[str, Any]
 
 
 class Client(

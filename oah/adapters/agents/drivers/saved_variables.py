@@ -1,7 +1,7 @@
 """Keep a program's copy of its environment, which holds the run's secrets, out of the session's home.
 
-Codex saves its variables for its shell, and deletes that file only on a clean exit. The directory is therefore a link
-into the process's scratch directory. No snapshot contains that, and no later process of the session can read it.
+A program may save its variables for its shell, and delete that file only on a clean exit. The directory is therefore a
+link into the process's scratch directory. No snapshot contains that, and no later process can read it.
 """
 
 from __future__ import annotations
