@@ -6,6 +6,7 @@ import click
 
 from benchmarks import (
     agent_turns,
+    applies,
     changes,
     checkpoints,
     compare,
@@ -28,6 +29,7 @@ from benchmarks.report import publish, wait_for_quiet_machine
 
 BENCHMARKS = {
     "agent-turns": agent_turns.measure,
+    "applies": applies.measure,
     "changes": changes.measure,
     "checkpoints": checkpoints.measure,
     "compare": compare.measure,
