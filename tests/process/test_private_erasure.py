@@ -27,7 +27,7 @@ def test_command_removes_the_directories_and_the_rows_before_it_returns():
 
 def test_command_removes_the_records_of_applies_which_the_data_list_counts():
     def measure_records():
-        return json.loads(laptop.oah("data", "list", "--json"))[0]["apply_records_bytes"]
+        return json.loads(laptop.oah("data", "list", "--json"))["items"][0]["apply_records_bytes"]
 
     with open_laptop() as laptop:
         git(laptop.repository, "commit", "-q", "--allow-empty", "-m", "start")
