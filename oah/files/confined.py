@@ -1,8 +1,8 @@
 """Reach the files in a directory that an agent controls, without following the links that it may have planted.
 
 There are two kinds of directory. A `Tree` is one that the worker has created, such as a session's home. A directory
-that a session has chosen, such as its `cwd`, may itself lead anywhere. It is a `Place`, which runs the same operations
-in that session's sandbox: see `oah.adapters.agents.host.sandbox.places`.
+that a session has chosen, such as its `cwd`, may itself lead anywhere. It is a `ChosenDirectory`, which runs the same
+operations in that session's sandbox: see `oah.adapters.agents.host.sandbox.chosen_directories`.
 """
 
 from __future__ import annotations

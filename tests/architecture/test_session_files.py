@@ -9,7 +9,18 @@ from tests.support.source import PACKAGE, files, name, tree
 PACKAGES = ("drivers", "logs", "protocol", "direct", "acp")
 MODULES = {"glob", "shutil", "sqlite3", "subprocess", "tempfile"}
 FUNCTIONS = {
-    *("open", "Tree", "Place", "FileIO", "os.open", "os.remove", "os.rename", "os.link", "os.symlink", "os.truncate"),
+    *(
+        "open",
+        "Tree",
+        "ChosenDirectory",
+        "FileIO",
+        "os.open",
+        "os.remove",
+        "os.rename",
+        "os.link",
+        "os.symlink",
+        "os.truncate",
+    ),
     *("os.path.exists", "os.path.getsize", "os.path.realpath", "os.walk", "os.access", "os.chown"),
 }
 METHODS = {
@@ -100,6 +111,6 @@ def test_adapter_has_no_other_file_access(package, exceptions):
     direct = [
         str(path.relative_to(root))
         for path in files(".py", under=root)
-        if set(list_file_access(tree(path))) - {"Tree", "Place", *PATH_IMPORTS}
+        if set(list_file_access(tree(path))) - {"Tree", "ChosenDirectory", *PATH_IMPORTS}
     ]
     assert sorted(direct) == sorted(" ".join(exceptions.values()).split())

@@ -1,10 +1,11 @@
 """Give an agent's driver access to its session's files. Drivers reach those files in no other way.
 
 The worker creates the home and the scratch directory, so each is a `Tree`, which the worker accesses directly. Every
-other directory is the session's choice, so it is a `Place`, which a helper process accesses from within a sandbox.
+other directory is the session's choice, so it is a `ChosenDirectory`, which a helper process accesses from within a
+sandbox.
 
 A profile names the program's records, such as transcripts, relative to the home, but the program resolves them from its
-own environment. `HOME`, an XDG variable or the program's own variable can therefore move them to a `Place`.
+own environment. `HOME`, an XDG variable or the program's own variable can therefore move them to a `ChosenDirectory`.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from functools import cached_property
 from pathlib import Path, PurePath
 
 from oah.adapters.agents.host.sandbox import session_roots
+from oah.adapters.agents.host.sandbox.chosen_directories import ChosenDirectory, SandboxedCalls
 from oah.adapters.agents.host.sandbox.file_server import DEADLINE_SECONDS
-from oah.adapters.agents.host.sandbox.places import Place, SandboxedCalls
 from oah.core.dialogue.transcripts.resume_rules import REF_PLACEHOLDER
 from oah.errors import AgentError
 from oah.files.confined import Directory, Tree
@@ -68,9 +69,9 @@ class SessionFiles:
         self._calls = SandboxedCalls(self._confine, self.home.owner, seconds=DEADLINE_SECONDS)
         self.cwd = self.reach(spec.cwd)
 
-    def reach(self, directory: str | PurePath) -> Place:
+    def reach(self, directory: str | PurePath) -> ChosenDirectory:
         """Return a directory as the session's own programs see it."""
-        return Place(PurePath(os.path.abspath(directory)), self.home.owner, self._calls)
+        return ChosenDirectory(PurePath(os.path.abspath(directory)), self.home.owner, self._calls)
 
     def create(self) -> None:
         """Create the session's own directories and assign them to the agents' user. Raises OSError."""

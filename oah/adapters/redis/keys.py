@@ -74,8 +74,12 @@ READY = Key("ready", "ready:{lane}:{class}:{ws}", "zset", "ready sessions by sco
 SINCE = Key("since", "ready:since:{lane}:{class}", "zset", "session → ready since, by the broker's clock", "ensure")
 RING = Key("ring", "ring:{lane}:{class}", "zset", "workspaces with ready sessions, by virtual time", "ensure, claim")
 RINGS = Key("rings", "rings", "hash", "lane and class → virtual time at which its ring became empty", "claim")
-CALLED = Key(
-    "called", "ready:worker:{wid}", "zset", "parked sessions with new work for their owner", "ensure; leader: forget"
+OWNER_READY = Key(
+    "owner_ready",
+    "ready:worker:{wid}",
+    "zset",
+    "parked sessions with new work for their owner",
+    "ensure; leader: forget",
 )
 AFFINITY = Key(
     "affinity", "affinity", "zset", "ready sessions waiting for a specific host → time of the next check", "tick"

@@ -13,16 +13,13 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.ids import ClaimToken, SessionId, WorkerId
+from oah.core.model.ids import ClaimToken, WorkerId
 from oah.core.policy.dispatch.claim_order import ClaimOrderRules, ClaimOrderView, Order, build_claim_order
 from oah.core.policy.fleet.waiting_charges import ClaimLimit, limit_claim
 from oah.core.policy.scaling.single_use import prefer_begun_work
 from oah.errors import LeaseError, Unavailable
-from oah.ports.broker.epochs import EpochSource
-from oah.ports.broker.protocol import Broker, ClaimedSession, ClaimReply, ClaimRequest
+from oah.ports.broker.protocol import ClaimedSession, ClaimReply, ClaimRequest
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.protocol import Store
-from oah.ports.telemetry import Telemetry
 from oah.runtime.loop import STORE_BACKOFF
 from oah.services.dispatch.claim import ClaimSessions
 from oah.worker.avoided_work import AvoidedWork
@@ -67,22 +64,19 @@ class Claimer:
         table: LeaseTable,
         slots: Slots,
         *,
+        claim: ClaimSessions,
         avoided: AvoidedWork,
-        broker: Broker,
         claim_rules: ClaimOrderRules,
         clock: Clock,
-        epochs: EpochSource,
         ids: Ids,
-        place: str | None,
         rules: WorkerRules,
         serving: LaneSelection,
         sole_session: SoleSession | None,
-        store: Store,
-        telemetry: Telemetry,
         worker_id: WorkerId,
         intake: Intake,
         wake: Callable[[], None],
         waiting: WaitingRuns,
+        starter: RunStarter,
         shares: LaneShares,
         balancer: Balancer,
         on_full: Callable[[], None],
@@ -90,8 +84,6 @@ class Claimer:
         on_caught_up: Callable[[], None],
         may_open: Callable[[], bool],
         unsettled: Callable[[], int],
-        report_progress: Callable[[], None],
-        on_started: Callable[[Sequence[tuple[SessionId, int]]], None],
     ) -> None:
         self._shares = shares
         self._balancer = balancer
@@ -107,24 +99,8 @@ class Claimer:
         self._table = table
         self._slots = slots
         self._wake = wake
-        self._claim = ClaimSessions(broker, epochs, telemetry)
-        self.starter = RunStarter(
-            table,
-            slots,
-            self._waiting,
-            stopped=lambda: intake.stopped,
-            report_progress=report_progress,
-            on_started=on_started,
-            broker=broker,
-            clock=clock,
-            epochs=epochs,
-            place=place,
-            rules=rules,
-            sole_session=sole_session,
-            store=store,
-            telemetry=telemetry,
-            worker_id=worker_id,
-        )
+        self._claim = claim
+        self.starter = starter
         self._work_available = threading.Event()
         self._in_flight: _InFlight | None = None
         self._retry_at = self._backoff = 0.0

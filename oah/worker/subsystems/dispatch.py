@@ -8,6 +8,7 @@ from datetime import timedelta
 from oah.core.model.fleet.worker import WorkerState
 from oah.runtime.loop import Loop
 from oah.runtime.signal import Signal
+from oah.services.dispatch.claim import ClaimSessions
 from oah.worker.context import WorkerContext
 from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.dispatch.balancer import Balancer
@@ -15,6 +16,7 @@ from oah.worker.dispatch.claim_gate import ClaimGate
 from oah.worker.dispatch.claimer import Claimer
 from oah.worker.dispatch.listener import DispatchListener
 from oah.worker.dispatch.notifier import Notifier
+from oah.worker.dispatch.run_starter import RunStarter
 from oah.worker.dispatch.settler import Settler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
 from oah.worker.dispatch_loop import DispatchLoop
@@ -87,21 +89,35 @@ class Dispatch:
             wake=claim_thread.wake,
             retry_claim=signals.work_ready,
         )
-        self.claimer = Claimer(
+        starter = RunStarter(
             table,
             capacity.slots,
-            avoided=context.avoided,
+            shared.waiting,
+            stopped=lambda: intake.stopped,
+            report_progress=claim_thread.report_progress,
+            on_started=self.notifier.notify_started,
             broker=context.broker,
-            claim_rules=context.claim_rules,
             clock=context.clock,
             epochs=context.epochs,
-            ids=context.ids,
             place=context.place,
             rules=context.rules,
-            serving=context.serving,
             sole_session=context.sole_session,
             store=context.store,
             telemetry=context.telemetry,
+            worker_id=context.worker_id,
+        )
+        self.claimer = Claimer(
+            table,
+            capacity.slots,
+            claim=ClaimSessions(context.broker, context.epochs, context.telemetry),
+            starter=starter,
+            avoided=context.avoided,
+            claim_rules=context.claim_rules,
+            clock=context.clock,
+            ids=context.ids,
+            rules=context.rules,
+            serving=context.serving,
+            sole_session=context.sole_session,
             worker_id=context.worker_id,
             intake=intake,
             wake=claim_thread.wake,
@@ -113,8 +129,6 @@ class Dispatch:
             on_caught_up=caught_up,
             may_open=lambda: capacity.scaler.may_open,
             unsettled=lambda: self.settler.unsettled,
-            report_progress=claim_thread.report_progress,
-            on_started=self.notifier.notify_started,
         )
         self.listener = DispatchListener(
             self.claimer,

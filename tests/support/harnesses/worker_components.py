@@ -2,11 +2,13 @@
 
 import inspect
 
+from oah.services.dispatch.claim import ClaimSessions
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.dispatch.balancer import Balancer
+from oah.worker.dispatch.run_starter import RunStarter
 from oah.worker.state.lifecycle import Intake, Lifecycle
 from oah.worker.state.waiting_runs import WaitingRuns
 
@@ -37,6 +39,10 @@ def build(component, context, *args, **given):
             case "balancer":
                 room = build(RoomMeter, context, args[1], waiting=given["waiting"], shares=given["shares"])
                 return build(Balancer, context, room)
+            case "claim":
+                return ClaimSessions(context.broker, context.epochs, context.telemetry)
+            case "starter":
+                return build(RunStarter, context, *args, given["waiting"], stopped=lambda: given["intake"].stopped)
             case "intake":
                 return Intake()
             case "lifecycle":

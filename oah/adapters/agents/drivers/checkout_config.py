@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import PurePath
 
 from oah.adapters.agents.host.sandbox import file_server, session_roots
-from oah.adapters.agents.host.sandbox.places import Place
+from oah.adapters.agents.host.sandbox.chosen_directories import ChosenDirectory
 from oah.adapters.agents.session_files import SessionFiles
 from oah.core.dialogue.config.profile import Profile
 from oah.core.dialogue.launch import Launch
@@ -60,7 +60,7 @@ def list_levels(files: SessionFiles, start: PurePath) -> list[PurePath]:
         raise AgentError(f"cannot examine the checkout in {start}: {error.strerror}", code="spawn_failed") from error
 
 
-def _find_skills(roots: list[Place], launch: Launch) -> list[str]:
+def _find_skills(roots: list[ChosenDirectory], launch: Launch) -> list[str]:
     skills: set[str] = set()
     left = _MAX_SKILL_DIRECTORIES
     for root in roots:

@@ -15,7 +15,7 @@ from pathlib import PurePath
 from oah.adapters.agents.drivers.checkout_config import list_levels
 from oah.adapters.agents.drivers.user_home import read_config
 from oah.adapters.agents.host.sandbox import file_server
-from oah.adapters.agents.host.sandbox.places import Place
+from oah.adapters.agents.host.sandbox.chosen_directories import ChosenDirectory
 from oah.adapters.agents.session_files import SessionFiles
 from oah.core.dialogue import saved_approvals
 from oah.core.dialogue.config.profile import Kind, Profile
@@ -181,9 +181,9 @@ class _ProgramMemory:
 
 
 def _read(file: ConfinedFile) -> bytes:
-    """Return a file's content, or nothing if the program cannot read it either. Only a `Place` follows links."""
+    """Return a file's content, or nothing if the program cannot read it either. A `Tree` follows no link."""
     with suppress(OSError):
-        if isinstance(file.directory, Place):
+        if isinstance(file.directory, ChosenDirectory):
             return file.directory.call(file_server.read_through_links, file.name, _MAX_BYTES)
         with file.open() as opened:
             return opened.read(_MAX_BYTES)

@@ -12,9 +12,9 @@ from datetime import timedelta
 from pathlib import Path
 from typing import IO, TypeVar
 
+from oah.adapters.agents.host.sandbox.chosen_directories import SandboxedCalls
 from oah.adapters.agents.host.sandbox.launcher import JOURNAL_SERVER
 from oah.adapters.agents.host.sandbox.launcher_pool import Command, get_shared_pool
-from oah.adapters.agents.host.sandbox.places import SandboxedCalls
 from oah.adapters.agents.host.sandbox.session_roots import usual_path
 from oah.ports.sandbox import Sandbox
 

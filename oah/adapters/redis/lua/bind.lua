@@ -4,7 +4,7 @@
 -- repeatable: yes, it has no effect once the token no longer matches or the session is in that set
 -- over maxmemory: yes
 -- returns: OK, then per session: state ('other' if another token holds it), owner ('' unless parked with pending work)
--- uses: places owning
+-- uses: transitions owning
 
 local answer = {'OK'}
 for session, token, class, host, wait_ms in each_session() do
@@ -12,7 +12,7 @@ for session, token, class, host, wait_ms in each_session() do
   local state = s.state
   if token and has_token(s, token) and s.state == 'leased' then
     call('ZADD', key_affinity(), number(now() + wait_ms), session)
-    state = to_ready(s, highest(class, s.heard), s.score, host)
+    state = to_ready(s, highest(class, s.pending), s.score, host)
   elseif not token and s.state == 'ready' and host_of(s.lane) ~= host then
     state = to_ready(s, highest(class, s.class), s.score, host)
     call('ZADD', key_affinity(), number(now() + wait_ms), session)
@@ -20,6 +20,6 @@ for session, token, class, host, wait_ms in each_session() do
     state = 'other'
   end
   answer[#answer + 1] = state
-  answer[#answer + 1] = state == 'parked' and s.heard and s.worker or ''
+  answer[#answer + 1] = state == 'parked' and s.pending and s.worker or ''
 end
 return answer

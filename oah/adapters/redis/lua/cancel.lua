@@ -4,7 +4,7 @@
 -- repeatable: yes; the caller then rechecks SQL and calls ensure if a run is eligible
 -- over maxmemory: yes
 -- returns: OK, then per session: state
--- uses: places
+-- uses: transitions
 
 local answer = {'OK'}
 for session in each_session() do
@@ -12,8 +12,8 @@ for session in each_session() do
   if s.state == 'ready' then
     to_idle(s)
   elseif s.state == 'parked' then
-    call('ZREM', key_called(s.worker), session)
-    s.heard = nil
+    call('ZREM', key_owner_ready(s.worker), session)
+    s.pending = nil
     save_session(s)
   end
   answer[#answer + 1] = s.state

@@ -7,13 +7,13 @@
 -- over maxmemory: no
 -- returns: OK | REBUILDING, 1 if more work remains, ms until the next due time or -1, ms since the last tick or -1,
 --   then per session: session, token, 1 if it was parked, class
--- uses: places owning take
+-- uses: transitions owning take
 
 local more = false
 
 local function take_called(taken)
   local suspects = suspect_place and 1 or 0
-  for _, sid in ipairs(call('ZRANGE', key_called(worker), 0, want + 255)) do
+  for _, sid in ipairs(call('ZRANGE', key_owner_ready(worker), 0, want + 255)) do
     if #taken >= want then
       more = true
       break
@@ -21,11 +21,11 @@ local function take_called(taken)
     local s = load_session(sid)
     local deadline = deadline_of(sid)
     if s.state ~= 'parked' or s.worker ~= worker then
-      call('ZREM', key_called(worker), sid)
-    elseif deadline and deadline > now() and (s.heard ~= 'suspect' or suspects > 0)
-      and (s.heard == 'resume' or not resumes_only and not at_cap(s.ws, select(2, limits_of(s.ws)))
-        and not full(s.lane) and not is_barred(s.ws, s.heard or s.class or 'interactive')) then
-      if s.heard == 'suspect' then suspects = suspects - 1 end
+      call('ZREM', key_owner_ready(worker), sid)
+    elseif deadline and deadline > now() and (s.pending ~= 'suspect' or suspects > 0)
+      and (s.pending == 'resume' or not resumes_only and not at_cap(s.ws, select(2, limits_of(s.ws)))
+        and not full(s.lane) and not is_barred(s.ws, s.pending or s.class or 'interactive')) then
+      if s.pending == 'suspect' then suspects = suspects - 1 end
       take_parked(s)
       taken[#taken + 1] = s
     end

@@ -6,5 +6,5 @@
 -- returns: OK, then 1 if the worker holds no leases, otherwise 0
 
 local left = call('SCARD', key_owned(worker))
-if left == 0 then call('DEL', key_called(worker), key_claim(worker)) end
+if left == 0 then call('DEL', key_owner_ready(worker), key_claim(worker)) end
 return {'OK', left == 0 and '1' or '0'}

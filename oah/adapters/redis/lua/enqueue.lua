@@ -4,7 +4,7 @@
 -- repeatable: yes, a repeat changes only the advisory run list
 -- over maxmemory: no
 -- returns: OK, then per run: state, owner ('' unless parked with pending work)
--- uses: places
+-- uses: transitions
 
 local function enqueue_delayed(session, run, lane, due_in_ms)
   call('HSET', key_due_session(), run, session)
@@ -26,10 +26,10 @@ local function enqueue_now(s, run, lane, ws, class, priority)
   elseif s.state == 'ready' then
     class_up(s, class)
   elseif s.state == 'leased' then
-    s.heard = highest(s.heard, class)
+    s.pending = highest(s.pending, class)
     save_session(s)
   elseif s.state == 'parked' then
-    call_owner(s, class)
+    notify_owner(s, class)
   end
 end
 
@@ -42,6 +42,6 @@ for session, run, lane, ws, class, due_in_ms, priority in each_request() do
     enqueue_now(s, run, lane, ws, class, priority)
   end
   answer[#answer + 1] = s.state
-  answer[#answer + 1] = s.state == 'parked' and s.heard and s.worker or ''
+  answer[#answer + 1] = s.state == 'parked' and s.pending and s.worker or ''
 end
 return answer

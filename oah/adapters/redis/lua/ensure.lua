@@ -5,7 +5,7 @@
 -- repeatable: yes
 -- over maxmemory: yes
 -- returns: OK, then per session: state, owner ('' unless parked with pending work)
--- uses: places owning
+-- uses: transitions owning
 
 -- Raise the sequence counter to a score that the caller supplied, so that sessions enqueued later sort after it.
 local function lift_seq(score)
@@ -35,12 +35,12 @@ local function place(s, lane, ws, class, score, priority)
     repair_ready(s, priority)
   elseif s.state == 'leased' then
     repair_lease(s.id)
-    s.heard = highest(s.heard, class)
+    s.pending = highest(s.pending, class)
     save_session(s)
   else
     repair_lease(s.id)
     end_hold(s)
-    call_owner(s, class)
+    notify_owner(s, class)
   end
 end
 
@@ -67,6 +67,6 @@ for session, lane, ws, class, score, rewrite, priority in each_session() do
   end
   place(s, lane, ws, class, score, priority)
   answer[#answer + 1] = s.state
-  answer[#answer + 1] = s.state == 'parked' and s.heard and s.worker or ''
+  answer[#answer + 1] = s.state == 'parked' and s.pending and s.worker or ''
 end
 return answer

@@ -4,7 +4,7 @@
 -- repeatable: yes, it has no effect once the token no longer matches
 -- over maxmemory: yes
 -- returns: OK, then per session: state ('other' if another token holds it), owner ('' unless parked with pending work)
--- uses: places owning
+-- uses: transitions owning
 
 local function park(s, class, until_in_ms, reasons)
   if s.state == 'leased' then
@@ -16,8 +16,8 @@ local function park(s, class, until_in_ms, reasons)
     hold_parked(s, reasons, until_in_ms)
     return
   end
-  local waits = highest(s.heard, class)
-  if waits then call_owner(s, waits) else save_session(s) end
+  local waits = highest(s.pending, class)
+  if waits then notify_owner(s, waits) else save_session(s) end
 end
 
 local function free(s, target, class, until_in_ms, reasons, priority)
@@ -25,9 +25,9 @@ local function free(s, target, class, until_in_ms, reasons, priority)
     park(s, class, until_in_ms, reasons)
   elseif target == 'held' then
     to_held(s, reasons, until_in_ms)
-  elseif target == 'ready' or s.heard then
+  elseif target == 'ready' or s.pending then
     set_priority(s, priority)
-    to_ready(s, highest(class, s.heard) or s.class or 'interactive')
+    to_ready(s, highest(class, s.pending) or s.class or 'interactive')
   else
     to_idle(s)
   end
@@ -44,6 +44,6 @@ for session, token, target, class, until_in_ms, reasons, priority in each_sessio
     state = 'other'
   end
   answer[#answer + 1] = state
-  answer[#answer + 1] = state == 'parked' and s.heard and s.worker or ''
+  answer[#answer + 1] = state == 'parked' and s.pending and s.worker or ''
 end
 return answer

@@ -4,7 +4,7 @@
 -- repeatable: yes
 -- over maxmemory: yes
 -- returns: OK, then per hold: state
--- uses: places
+-- uses: transitions
 
 local function join(one, other)
   local seen, all = {}, {}

@@ -49,9 +49,9 @@ end
 -- Count the worker's parked sessions that a claim would take.
 local function count_parked()
   local count = 0
-  for _, sid in ipairs(call('ZRANGE', key_called(worker), 0, 255)) do
-    local ws, lane, heard = unpack(call('HMGET', key_session(sid), 'ws', 'lane', 'heard'))
-    if heard == 'resume' or ws and lane and heard ~= 'suspect' and not full(lane)
+  for _, sid in ipairs(call('ZRANGE', key_owner_ready(worker), 0, 255)) do
+    local ws, lane, pending = unpack(call('HMGET', key_session(sid), 'ws', 'lane', 'heard'))
+    if pending == 'resume' or ws and lane and pending ~= 'suspect' and not full(lane)
       and room_of('ws:' .. ws, call('HGET', key_ws(ws), 'cap')) > 0 then
       count = count + 1
     end

@@ -4,14 +4,14 @@
 -- repeatable: yes, it has no effect once the token no longer matches
 -- over maxmemory: yes
 -- returns: OK, then per session: state ('other' if another token holds it), owner ('' unless parked with pending work)
--- uses: places owning
+-- uses: transitions owning
 
 local function move(s, target, lane, ws, class, until_in_ms, reasons, priority)
   s.lane, s.ws = s.lane or lane, s.ws or ws
   if target == 'held' then return to_held(s, reasons, until_in_ms) end
-  if target == 'ready' or s.heard then
+  if target == 'ready' or s.pending then
     set_priority(s, priority)
-    return to_ready(s, highest(class, s.heard) or s.class or 'interactive', s.score)
+    return to_ready(s, highest(class, s.pending) or s.class or 'interactive', s.score)
   end
   return to_idle(s)
 end
@@ -30,6 +30,6 @@ for session, token, target, lane, ws, class, until_in_ms, reasons, priority in e
     call('ZREM', key_leases(), session)
   end
   answer[#answer + 1] = state
-  answer[#answer + 1] = state == 'parked' and s.heard and s.worker or ''
+  answer[#answer + 1] = state == 'parked' and s.pending and s.worker or ''
 end
 return answer

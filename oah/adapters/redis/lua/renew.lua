@@ -8,7 +8,7 @@
 -- over maxmemory: yes
 -- returns: OK, number of listed leases, their states, number of sessions made ready, their IDs, then the IDs of
 --   unlisted parked sessions
--- uses: places owning
+-- uses: transitions owning
 
 local function renew_lease(session, token)
   local s = load_session(session)
@@ -38,7 +38,7 @@ for _, sid in ipairs(call('SMEMBERS', key_owned(worker))) do
     call('SREM', key_owned(worker), sid)
   elseif s and not pending[s.request or ''] and (tonumber(s.counter) or 0) < counter then
     if s.state == 'leased' or agentless[sid] then
-      to_ready(s, highest(s.class or 'interactive', s.heard), s.score)
+      to_ready(s, highest(s.class or 'interactive', s.pending), s.score)
       returned[#returned + 1] = sid
     else
       unknown[#unknown + 1] = sid

@@ -3,7 +3,7 @@
 -- repeatable: yes
 -- over maxmemory: yes
 -- returns: OK, then per session 1, or 0 if another token holds it
--- uses: places owning
+-- uses: transitions owning
 
 local function extend(s, life_ms)
   local deadline = math.max(deadline_of(s.id) or 0, now() + life_ms)
@@ -21,17 +21,17 @@ local function restore(s, worker, token, parked, lane, ws, class, life_ms, over)
   if taken and s.token ~= token and s.token ~= over and not rebuilding then return '0' end
   -- A ready session has a waiting run. Record its class, so that the session becomes ready again when its owner frees
   -- it.
-  local waited = s.state == 'ready' and s.class or s.heard
+  local waited = s.state == 'ready' and s.class or s.pending
   local reasons, held_until = s.reasons, tonumber(s['until'])
   leave(s)
   s.lane, s.ws, s.class = s.lane or lane, s.ws or ws, class
-  s.heard = waited
+  s.pending = waited
   s.counter, s.request = '0', nil
   own(s, worker, token, now() + life_ms, parked)
   if parked and reasons then
     hold_parked(s, reasons, held_until and held_until - now())
   elseif parked and waited then
-    call_owner(s, waited)
+    notify_owner(s, waited)
   end
   save_session(s)
   return '1'

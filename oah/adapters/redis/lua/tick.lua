@@ -6,7 +6,7 @@
 -- returns: OK, ms until the next due time or -1, age of the oldest ready session in ms or -1, number of due runs,
 --   number of due host checks, (run, session) per due run, (session, lane) per host check, then the sessions with
 --   expired holds
--- uses: places
+-- uses: transitions
 
 call('HSET', key_epoch(), 'ticked_at', number(now()))
 

@@ -3,7 +3,7 @@
 -- repeatable: yes
 -- over maxmemory: yes
 -- returns: OK, then per session: state
--- uses: places
+-- uses: transitions
 
 local answer = {'OK'}
 for session, wait_ms in each_session() do

@@ -97,7 +97,7 @@ def test_a_bad_file_is_refused(monkeypatch: pytest.MonkeyPatch, text: str) -> No
 
 def test_valid_script_loads_with_libraries(monkeypatch: pytest.MonkeyPatch) -> None:
     read = scripts._read
-    text = GOOD + "-- args: ws until_ms:int?\n-- each one: sid\n-- uses: places\n\nreturn key_session(ws)\n"
+    text = GOOD + "-- args: ws until_ms:int?\n-- each one: sid\n-- uses: transitions\n\nreturn key_session(ws)\n"
     monkeypatch.setattr(scripts, "_read", lambda path: text if path == "planted.lua" else read(path))
     script = load.__wrapped__("planted")
     assert script.argv("e", ["w", None], {"one": [("a",)]}) == ["e", "w", "", "1", "a"]

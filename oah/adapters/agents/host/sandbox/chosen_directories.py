@@ -1,6 +1,6 @@
 """Reach the directories that a session has chosen, with that session's own rights.
 
-A session chooses its `cwd`, and variables such as `HOME`. Such a *place* can be OAH's own data, or become
+A session chooses its `cwd`, and variables such as `HOME`. Such a directory can be OAH's own data, or become
 a link to it at any time. The worker therefore never opens one itself. A `file_server` does, as the agents' user, in the
 session's sandbox and with a deadline.
 """
@@ -82,7 +82,7 @@ class SandboxedCalls:
 
 
 @dataclass(frozen=True, slots=True)
-class Place(Directory):
+class ChosenDirectory(Directory):
     """A directory that a session has chosen."""
 
     calls: SandboxedCalls = field(compare=False)

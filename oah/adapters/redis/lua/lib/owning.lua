@@ -1,5 +1,5 @@
 -- Lease bookkeeping: the deadline, the owner's session set and the slot. Only claim and restore grant leases.
--- uses: places
+-- uses: transitions
 
 local function own(s, worker, token, deadline, parked)
   call('ZADD', key_leases(), number(deadline), s.id)

@@ -1,13 +1,14 @@
--- Load and save session hashes. All fields are read at once, and only changed fields are written back. The `heard`
--- field holds the class of work enqueued while the session was leased or parked.
+-- Load and save session hashes. All fields are read at once, and only changed fields are written back. `pending` is
+-- the class of the work that was enqueued while the session was leased or parked. Its stored name is `heard`.
 
 local FIELDS = {'state', 'lane', 'ws', 'class', 'score', 'worker', 'token', 'request', 'counter', 'heard', 'until', 'reasons',
   'priority'}
+local ATTRIBUTES = {heard = 'pending'}
 local RANK = {resume = 1, interactive = 2, subagent = 3, background = 4, suspect = 5}
 
 -- Return whether the fields are valid for the session's state.
 local function is_valid(s)
-  if s.class and not RANK[s.class] or s.heard and not RANK[s.heard] then return false end
+  if s.class and not RANK[s.class] or s.pending and not RANK[s.pending] then return false end
   if s.state == 'held' then return true end
   if not s.lane or not s.ws then return false end
   if s.state == 'ready' then return s.class and tonumber(s.score) and tonumber(s.priority or 0) end
@@ -20,7 +21,7 @@ local function build_session(sid, old)
   return {
     id = sid, old = old, state = old[1] or nil, lane = old[2] or nil, ws = old[3] or nil, class = old[4] or nil,
     score = old[5] or nil, worker = old[6] or nil, token = old[7] or nil, request = old[8] or nil,
-    counter = old[9] or nil, heard = old[10] or nil, ['until'] = old[11] or nil, reasons = old[12] or nil,
+    counter = old[9] or nil, pending = old[10] or nil, ['until'] = old[11] or nil, reasons = old[12] or nil,
     priority = old[13] or nil,
   }
 end
@@ -46,7 +47,7 @@ local function save_session(s)
   local old, changed, gone = s.old, 0, 0
   for n = 1, #FIELDS do
     local field = FIELDS[n]
-    local value = s[field]
+    local value = s[ATTRIBUTES[field] or field]
     if value == nil then
       if old[n] then
         gone = gone + 1

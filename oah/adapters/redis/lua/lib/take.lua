@@ -1,5 +1,5 @@
 -- Helpers that claim sessions one at a time. They use the arguments of claim.lua.
--- uses: places owning
+-- uses: transitions owning
 
 local function take_new(s)
   s.request, s.counter = request, number(counter)
@@ -9,10 +9,10 @@ end
 
 -- Claim a parked session. It keeps its token and takes the class of its pending work.
 local function take_parked(s)
-  call('ZREM', key_called(worker), s.id)
+  call('ZREM', key_owner_ready(worker), s.id)
   end_hold(s)
   s.request, s.counter = request, number(counter)
-  s.class, s.heard = s.heard or s.class or 'interactive', nil
+  s.class, s.pending = s.pending or s.class or 'interactive', nil
   own(s, worker, s.token, now() + lease_ms, false)
   save_session(s)
 end

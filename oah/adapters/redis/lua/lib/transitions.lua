@@ -43,7 +43,7 @@ local function leave(s)
   elseif s.state == 'leased' or s.state == 'parked' then
     call('ZREM', key_leases(), s.id)
     call('SREM', key_owned(s.worker), s.id)
-    if s.state == 'leased' then leave_slot(s) else call('ZREM', key_called(s.worker), s.id) end
+    if s.state == 'leased' then leave_slot(s) else call('ZREM', key_owner_ready(s.worker), s.id) end
     s.worker, s.token, s.request, s.counter = nil, nil, nil, nil
   end
 end
@@ -53,7 +53,7 @@ end
 local function to_ready(s, class, score, host)
   leave(s)
   if host then s.lane = s.lane .. '@' .. host end
-  s.state, s.class, s.score, s.heard = 'ready', class, score or next_score(), nil
+  s.state, s.class, s.score, s.pending = 'ready', class, score or next_score(), nil
   index_ready(s)
   save_session(s)
   wake(s.lane)
@@ -62,7 +62,7 @@ end
 
 local function to_held(s, reasons, until_in_ms)
   leave(s)
-  s.state, s.heard, s.score = 'held', nil, nil
+  s.state, s.pending, s.score = 'held', nil, nil
   set_hold(s, reasons, until_in_ms)
   save_session(s)
   return 'held'
@@ -76,16 +76,16 @@ end
 
 -- Hold a parked session. It keeps its owner but stays out of the owner's ready set until the hold ends.
 local function hold_parked(s, reasons, until_in_ms)
-  call('ZREM', key_called(s.worker), s.id)
-  s.heard = nil
+  call('ZREM', key_owner_ready(s.worker), s.id)
+  s.pending = nil
   set_hold(s, reasons, until_in_ms)
   save_session(s)
 end
 
 -- Add a parked session with pending work to its owner's ready set, unless it is held.
-local function call_owner(s, class)
+local function notify_owner(s, class)
   if s.reasons then return end
-  s.heard = highest(s.heard, class)
-  call('ZADD', key_called(s.worker), 'NX', next_score(), s.id)
+  s.pending = highest(s.pending, class)
+  call('ZADD', key_owner_ready(s.worker), 'NX', next_score(), s.id)
   save_session(s)
 end
