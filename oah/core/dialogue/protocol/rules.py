@@ -15,7 +15,7 @@ class ProtocolRules(Schema):
     """Session settings, and the ways in which a program departs from the protocol."""
 
     protocol: Literal["acp", "stream-json", "app-server"] = "acp"
-    """A program's [own protocol](../how-to/acp.md#without-an-adapter) to use instead of ACP."""
+    """A program's [own protocol](drivers.md) to use instead of ACP."""
     auth_method: str = ""
     """Authentication method to select."""
     mode: str = ""
