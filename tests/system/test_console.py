@@ -169,6 +169,10 @@ def test_rewound_key_is_one_conversation(page, client):
     page.goto(f"#/sessions/{first['session_id']}")
     expect(page.get_by_text("This conversation continues in session")).to_be_visible()
     expect(page.get_by_label("Prompt")).to_have_count(0)
+    expect(page.get_by_text("oah session erase --session-key 'ticket-8'")).to_be_visible()
+    page.goto("#/sessions")
+    expect(page.get_by_role("row").filter(has_text="ticket-8")).to_have_count(1)
+    expect(page.get_by_role("row").filter(has_text="ticket-8")).to_contain_text("Hello.")
 
 
 def test_step_is_not_shown_as_running_before_its_approval(page, client):

@@ -20,6 +20,7 @@ from oah.adapters.mock_model import mock_model
 from oah.adapters.sql.migrate import list_revisions
 from oah.cli.supervisor.process import spawn_child
 from oah.client import Client, KeyedSession
+from oah.errors import OahError
 from oah.services.maintenance.erasure import Eraser
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import RELEASES, run_cli, short_directory
@@ -429,8 +430,7 @@ def submit_with(site, value, **options):
 
 
 @pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
-def test_requeued_runs_get_the_settings_that_the_release_itself_would_give_them(release, site, short_tmp):
-    """The release applies a request at its run's first start. Any other attempt has the settings applied last."""
+def test_requeued_runs_keep_their_settings_after_a_rollback(release, site, short_tmp):
     start_worker(site)
     finished = submit_with(site, "finished")
     first = Player(site)
@@ -446,11 +446,28 @@ def test_requeued_runs_get_the_settings_that_the_release_itself_would_give_them(
 
     with roll_back(site, release, short_tmp) as old:
         assert old.wait(unstarted["id"], timeout=180)["status"] == "completed"
-        assert old.download_file(finished["session_id"], "log").split() == [b"interrupted"] * 2 + [b"unstarted"]
+        assert old.download_file(finished["session_id"], "log").split() == [b"interrupted", b"finished", b"unstarted"]
 
 
 @pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
-def test_erased_key_starts_empty_after_a_rollback_and_an_unfinished_erasure_waits(release, site, short_tmp):
+def test_moved_and_scheduled_runs_keep_their_settings_after_a_rollback(release, site, short_tmp):
+    start_worker(site)
+    site.worker.close()
+    moved = submit_with(site, "moved")
+    own = KeyedSession("ticket-7", AGENT, env={"VALUE": "scheduled"})
+    site.client.create_schedule("daily", "@yearly", run={"input": json.dumps(["echo $VALUE >> log"])}, session=own)
+    scheduled = site.client.trigger_schedule("daily")["run_id"]
+    session = site.client.fork_session(moved["session_id"], rewind=True)["id"]
+
+    with roll_back(site, release, short_tmp) as old:
+        assert old.wait(scheduled, timeout=180)["status"] == "completed"
+        assert old.download_file(session, "log").split() == [b"moved", b"scheduled"]
+        with pytest.raises(OahError, match="require_key"):
+            old.trigger_schedule("daily")
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_erased_key_starts_empty_after_a_rollback_which_also_finishes_an_erasure(release, site, short_tmp):
     start_worker(site)
     runs = []
     for key in ("erased", "erasing", "neighbour"):
@@ -467,15 +484,13 @@ def test_erased_key_starts_empty_after_a_rollback_and_an_unfinished_erasure_wait
     erasure = eraser.start(site.store.erasures.plan_erasure("default", [erasing]), None, cancel=False, by="test")
 
     with roll_back(site, release, short_tmp) as old:
-        assert {each["id"]: each["state"] for each in old.sessions()} == {erasing: "closed", neighbour: "open"}
+        eventually(lambda: old.erasure(erasure.id)["state"] == "erased", within=60)
+        assert {each["id"]: each["state"] for each in old.sessions()} == {neighbour: "open"}
         assert {each["subject"] for each in old.audit(action="session.erased")} == {erased, erasing}
         for key, log in (("erased", b"old\n"), ("erasing", b"old\n"), ("neighbour", b"neighbour\nold\n")):
             run = old.execute('["echo old >> log"]', session=KeyedSession(key, AGENT), timeout=180, check=True)
             assert old.download_file(run["session_id"], "log") == log
 
-    blobs.on()
-    eraser.advance_all()
-    assert site.store.erasures.get_erasure(erasure.id, None).finished_at
     assert len(site.store.sessions.list_sessions(None).items) == 3
 
 

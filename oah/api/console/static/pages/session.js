@@ -91,15 +91,15 @@ function Changes(/** @type {Props} */ { session, latest, query }) {
 }
 
 /** Return the command that erases all sessions of a conversation. An ID would select only one of them. */
-function eraseCommand({ key, workspace_id }) {
+function eraseCommand(key, workspace) {
   const quoted = `'${key.replaceAll("'", `'"'"'`)}'`;
-  return `oah session erase --session-key ${quoted} --workspace ${workspace_id}`;
+  return `oah session erase --session-key ${quoted} --workspace ${workspace}`;
 }
 
 function Details(/** @type {Props} */ { session }) {
   const facts = {
     Key: session.key,
-    "Erase with": session.key && html`<code>${eraseCommand(session)}</code>`,
+    "Erase with": session.key && html`<code>${eraseCommand(session.key, session.workspace_id)}</code>`,
     "Started by": useActorName(session.actor),
     Agent: session.agent,
     Model: session.model,
