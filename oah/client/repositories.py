@@ -206,6 +206,7 @@ class RepositoryCalls(ClientBase):
         title: str | None = None,
         body: str | None = None,
         draft: bool | None = None,
+        require_diff: str | None = None,
     ) -> documents.SubmitReceipt:
         """Queue a run that commits a session's changes and pushes its branch.
 
@@ -215,6 +216,8 @@ class RepositoryCalls(ClientBase):
             title: Subject of the commit and title of the pull request.
             body: Description of the pull request.
             draft: Whether to mark the pull request as a draft or as ready. By default, its status is kept.
+            require_diff: The `id` of the `session_diff` that you have read, from the session's last run. If the session
+                has another diff, the run fails with `publish_changed` and pushes nothing.
 
         Returns:
             The queued run. After `wait`, its `publication` has the commit and the link.
@@ -226,6 +229,6 @@ class RepositoryCalls(ClientBase):
             documents.SubmitReceipt,
             "POST",
             f"/v1/sessions/{quote_id(session_id)}/publish",
-            body=omit_none(pull_request=pull_request, title=title, body=body, draft=draft),
+            body=omit_none(pull_request=pull_request, title=title, body=body, draft=draft, require_diff=require_diff),
             headers={"Idempotency-Key": uuid.uuid4().hex},
         )

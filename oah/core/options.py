@@ -116,6 +116,7 @@ class PublishOptions(TypedDict):
     title: NotRequired[Annotated[str, "Subject of the commit and title of the pull request."]]
     body: NotRequired[Annotated[str, "Description of the pull request."]]
     draft: NotRequired[Annotated[bool, "Whether to mark the pull request as a draft or as ready."]]
+    require_diff: NotRequired[Annotated[str, "ID of the session's diff that was read. Any other is refused."]]
     skip_agent: NotRequired[Annotated[bool, "Whether the run only publishes."]]
 
 

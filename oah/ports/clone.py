@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Protocol
 
-from oah.core.model.repositories.outgoing import Work
+from oah.core.model.repositories.outgoing import SessionChange, Work
 from oah.core.policy.repositories.change_texts import ChangeSummary
 
 ReportAdditions = Callable[[Collection[str]], None]
@@ -299,6 +299,9 @@ class ClonePublication(Protocol):
 
         Returns their tree with the new head, or None if there are no such commits.
         """
+
+    def describe_change(self, commit: str) -> SessionChange:
+        """Describe the change up to the head, which is `commit`, as the session's diff would."""
 
     def pre_push_command(self, commit: str, replaces: str | None) -> str | None:
         """Return a shell command that runs the pre-push hook, if the clone has one."""

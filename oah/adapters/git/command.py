@@ -23,7 +23,7 @@ OLDEST_GIT = (2, 34)
 _USAGE_ERROR = 129
 _MAX_MESSAGE_CHARACTERS = 600
 SCRIPTS = Path(__file__).with_name("scripts")
-_LIBRARIES = tuple(SCRIPTS / name for name in ("stage.sh", "exchange.sh", "trees.sh"))
+_LIBRARIES = tuple(SCRIPTS / name for name in ("stage.sh", "session_change.sh", "exchange.sh", "trees.sh"))
 
 
 def name_start_ref(session_id: str) -> str:
@@ -66,6 +66,11 @@ def shell_prelude(*settings: str, libraries: tuple[Path, ...] = _LIBRARIES) -> s
 def _read_functions(libraries: tuple[Path, ...]) -> str:
     refs = f"BASE_REF={BASE_REF} UPSTREAM_REF={UPSTREAM_REF} SYNCED_REF={SYNCED_REF} RETIRED_REF={RETIRED_REF}"
     return "\n".join([refs, *(each.read_text(encoding="utf-8") for each in libraries)])
+
+
+def copy_environment() -> dict[str, str]:
+    """Return this process's variables, even if another thread removes one meanwhile."""
+    return {name: value for name in list(os.environ) if (value := os.environ.get(name)) is not None}
 
 
 def git_environment(top: Path, search_path: str) -> dict[str, str]:

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from oah.adapters.git.transport import GitTransport
-from oah.core.model.repositories.outgoing import FilteredBlob
+from oah.core.model.repositories.outgoing import FileVersion, FilteredBlob
+from oah.core.policy.repositories.outgoing import select_history_only
 from oah.ports.repositories import TouchedFiles
 
 _RAW = ("-r", "-z", "--raw", "--no-abbrev", "--no-renames", "--ignore-submodules=none")
@@ -85,6 +86,16 @@ class PendingPush:
                     entry = FilteredBlob(path=path, id=blob, filter=filters[path], commit=commit, is_final=is_final)
                     found.setdefault((path, blob), entry)
         return list(dict.fromkeys(found[e.path, e.blob] for e in versions if e.blob and (e.path, e.blob) in found))
+
+    def list_history_only(self) -> list[str]:
+        """Return the files for which an unpushed commit has content that the pull request's diff does not show."""
+        if all(each.commit == self.commit for each in self._unpushed) or not self._known:
+            return []
+        old = self._fork_point or self._known[-1]
+        shown = [FileVersion(each.path, each.blob) for each in self._compare(old) if each.blob]
+        hidden = set(select_history_only([FileVersion(e.path, e.blob) for e in self._unpushed if e.blob], shown))
+        candidates = [each for each in self._unpushed if each.blob and FileVersion(each.path, each.blob) in hidden]
+        return sorted(_list_paths(self._keep_new(candidates))) if candidates else []
 
     def format_patch(self, paths: Sequence[str], *, limit: int) -> tuple[bytes, bool]:
         """Return a patch from the server's version of `paths` to `commit`, and whether the patch is complete.

@@ -16,7 +16,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import IO
 
-from oah.adapters.git.command import GIT, git_environment
+from oah.adapters.git.command import GIT, copy_environment, git_environment
 from oah.core.model.repositories.repository import GitRepository
 from oah.errors import AgentError
 from oah.ports.repositories import Progress
@@ -136,7 +136,7 @@ class GitTransport:
     @contextlib.contextmanager
     def _authenticated(self) -> Iterator[dict[str, str]]:
         address, credential = self.repository.address, (self.credential() or "").strip()
-        env = {name: value for name, value in os.environ.items() if _NETWORK_VARIABLES.fullmatch(name)}
+        env = {name: value for name, value in copy_environment().items() if _NETWORK_VARIABLES.fullmatch(name)}
         if "SSL_CERT_FILE" in env:
             env.setdefault("GIT_SSL_CAINFO", env["SSL_CERT_FILE"])
         settings = {"http.followRedirects": "false", "gc.autoDetach": "false", "lfs.locksverify": "false"}

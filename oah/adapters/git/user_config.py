@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from oah.adapters.git.command import copy_environment
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.files.confined import ConfinedFile, Tree
 
@@ -72,7 +73,7 @@ def read_user_config(search_path: str, run_in_checkout: RunInCheckout | None = N
 def _list_settings(source: tuple[str, ...], conditions: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], str, str]]:
     """Yield the conditions, name and value of each setting in order. `source` has the options that select a file."""
     command = ("git", "config", *source, "--includes", "-z", "--show-origin", "--get-regexp", _NAMES)
-    env = {**os.environ, "GIT_DIR": os.devnull}
+    env = copy_environment() | {"GIT_DIR": os.devnull}
     try:
         output = subprocess.run(command, cwd="/", env=env, capture_output=True, timeout=30, check=False).stdout
     except (OSError, subprocess.TimeoutExpired):

@@ -58,7 +58,6 @@ _SKIPPED = {
     WORK: tuple(f".git/{name}" for name in ("objects", "lfs", "logs", "modules")),
     HOME: (".npm/_cacache", ".npm/_logs", ".cache/pip", ".cache/uv"),  # Downloads of packages that are now installed.
 }
-_SAVED_IN_GIT = (".git/hooks/", ".git/info/")
 _NOT_USED = "the setup cache was not used"
 _NOT_SAVED = "the setup's result was not cached"
 _FAILURES = (AgentError, Unavailable, OSError, SnapshotDamaged, TreeTooLarge)
@@ -262,6 +261,8 @@ class BlobSetupCache:
         entry = SetupEntry.read(self.host.blobs, name)
         if len(entry.paths) != len(self._paths):
             raise SnapshotDamaged(f"the record of {name} is not valid")
+        if entry.is_partial:
+            raise SnapshotDamaged("an earlier release saved a git filter, and may have left out its key")
         moves = dict(zip(entry.paths, self._paths, strict=True))
         with contextlib.ExitStack() as stack:
             scratch = {tree: stack.enter_context(staging(self._roots[tree])) / "setup" for tree in entry.snapshot.trees}
@@ -336,12 +337,7 @@ class BlobSetupCache:
     def _save(self, before: _State) -> None:
         after = self._read_state()
         replaced, written = _compare(before, after, self.inputs)
-        names = before.git.config.keys() | after.git.config.keys()
-        config = {
-            name: after.git.config.get(name, [])
-            for name in names
-            if after.git.config.get(name) != before.git.config.get(name)
-        }
+        config = {name: after.git.config.get(name, []) for name in _list_settings(before, after)}
         rules = TreeRules(limit=self.host.limit, setting="OAH_LIMITS__WORK_BYTES", uid=self.host.user.uid)
         writers = {
             name: overlay.OverlayWriter(
@@ -356,6 +352,7 @@ class BlobSetupCache:
             raise PermissionError(f".git/config contains the secret {secret}")
         mentions = {name: writer.mentions for name, writer in writers.items()}
         record: dict[str, Any] = {"paths": self._paths, "mentions": mentions, "replaced": replaced, "config": config}
+        record["has_whole_filters"] = True
         record |= {"commit": after.git.head, "uv_builds": list(map(asdict, list_builds(self._roots, written)))}
         read = self.mirrors.list_read() if self.repository.reads else []
         self._upload(writers, record | {"reads": {name: self.mirrors.read_refs(name) for name in read}})
@@ -410,8 +407,26 @@ def _compare(before: _State, after: _State, inputs: frozenset[str]) -> tuple[dic
         HOME: [path for path in earlier if home.get(path, earlier[path]) != earlier[path]],
     }
     written = {name: after.signatures[name].keys() - before.signatures[name].keys() for name in replaced}
-    written[WORK] = {path for path in written[WORK] if not path.startswith(".git/") or path.startswith(_SAVED_IN_GIT)}
+    if lost := policy.find_unsaved_effect(
+        written[WORK], _list_rewritten(before, after, inputs), _list_settings(before, after)
+    ):
+        raise PermissionError(lost)
+    written[WORK] = {
+        path for path in written[WORK] if not path.startswith(".git/") or path.startswith(policy.SAVED_IN_GIT)
+    }
     return replaced, {name: paths.union(replaced[name]) for name, paths in written.items()}
+
+
+def _list_settings(before: _State, after: _State) -> list[str]:
+    """Return the git settings that the setup changed."""
+    old, new = before.git.config, after.git.config
+    return [name for name in old.keys() | new.keys() if old.get(name) != new.get(name)]
+
+
+def _list_rewritten(before: _State, after: _State, inputs: frozenset[str]) -> list[str]:
+    """Return the files of the checkout that the setup wrote again, apart from its inputs."""
+    old, new = before.signatures[WORK], after.signatures[WORK]
+    return [path for path in old.keys() - inputs if new.get(path) != old[path]]
 
 
 def _digest_tools(search_path: str) -> str:

@@ -37,6 +37,8 @@ class SetupEntry:
         reads: The refs of each granted repository that the setup read. Releases up to 0.6.0 did not record them.
         commit: The commit on which the setup ran. Those releases did not record it either.
         uv_builds: The checkout's projects that uv has installed.
+        is_partial: Whether it configures a git filter, and is from a release up to 0.10.0. Those saved such a setup
+            without its key and the files that it had decrypted.
     """
 
     store: SnapshotStore
@@ -48,6 +50,7 @@ class SetupEntry:
     reads: Mapping[str, Mapping[str, str]] | None
     commit: str | None
     uv_builds: Sequence[UvBuild]
+    is_partial: bool
 
     @classmethod
     def read(cls, blobs: Blobs, entry: str) -> SetupEntry:
@@ -59,7 +62,8 @@ class SetupEntry:
             snapshot = Snapshot.decode(record["snapshot"].encode())
             fields |= {name: record.get(name) for name in ("reads", "commit")}
             builds = [UvBuild(**each) for each in record.get("uv_builds", ())]
-            return cls(store=store, snapshot=snapshot, uv_builds=builds, **fields)
+            is_partial = policy.configures_filter(record["config"]) and not record.get("has_whole_filters")
+            return cls(store=store, snapshot=snapshot, uv_builds=builds, is_partial=is_partial, **fields)
         except (ValueError, KeyError, TypeError) as error:
             raise SnapshotDamaged(f"the record of {entry} is not valid") from error
 

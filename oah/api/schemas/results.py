@@ -59,6 +59,10 @@ def diff_document(diff: DiffSummary | None) -> documents.DiffSummary | None:
         document["base"] = diff.base
     if diff.head is not None:
         document["head"] = diff.head
+    if diff.id is not None:
+        document["id"] = diff.id
+    if diff.history_only:
+        document["history_only"] = list(diff.history_only)
     if diff.unapplied is not None and diff.unapplied.base is not None:
         document["unapplied_base"] = diff.unapplied.base
     if diff.unapplied is not None and diff.unapplied.since_run is not None:

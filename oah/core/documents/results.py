@@ -34,6 +34,8 @@ class DiffSummary(TypedDict):
     contains_secret: Annotated[bool, "Whether the patch holds a secret, so that reading it needs the `run` scope."]
     base: NotRequired[Annotated[str, "In a session's diff, the commit or tree from which the patch starts."]]
     head: NotRequired[Annotated[str, "In a session's diff that starts from a commit, the session's latest commit."]]
+    id: NotRequired[Annotated[str, "In the diff of a session with a repository, its name for `require_diff`."]]
+    history_only: NotRequired[Annotated[list[str], "Files that only unpushed commits contain. A push publishes them."]]
     unapplied_base: NotRequired[Annotated[str, "The tree from which a child's `unapplied` patch starts."]]
     unapplied_since: NotRequired[Annotated[str, "The run at which the child got that tree in place of another."]]
 

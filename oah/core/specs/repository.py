@@ -199,8 +199,8 @@ RepositoryChoice = Annotated[
 ]
 
 
-class PublishBody(Body):
-    """A request to commit a session's changes and push its branch."""
+class PublishFields(Body):
+    """The options of any publication."""
 
     pull_request: bool = Field(default=False, description="Also open or update the session's pull request.")
     title: Annotated[Text, Field(max_length=200)] | None = Field(
@@ -208,6 +208,15 @@ class PublishBody(Body):
     )
     body: Text | None = Field(default=None, description="Description of the pull request. Default: the agent's.")
     draft: bool | None = Field(default=None, description="Mark the pull request as a draft, or as ready if false.")
+
+
+class PublishBody(PublishFields):
+    """A request to commit a session's changes and push its branch."""
+
+    require_diff: Annotated[str, Field(pattern=r"^[0-9a-f]{16}$")] | None = Field(
+        default=None,
+        description="The `id` of the `session_diff` that was read. Any other fails with `publish_changed`.",
+    )
 
 
 class PublishSpec(PublishBody):

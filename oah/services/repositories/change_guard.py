@@ -2,22 +2,17 @@
 
 The API decides from the last known state of a pull request. Only the worker sees the branch and the forge just before
 it pushes, so the rules that protect other people's work are enforced here.
-
-A publication covers all files of a session. The guard therefore records whether all of them are approved, and refuses
-a repair or a schedule's run while some are only a preview.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from oah.core.model.changes.change import CHANGE_METADATA_KEY, ChangeMark, MemberKey
 from oah.core.model.repositories.branches import Branches
-from oah.core.model.repositories.repository import Approval, Checkout, FinishedTurn, GitRepository
+from oah.core.model.repositories.repository import Checkout, FinishedTurn, GitRepository
 from oah.core.model.runs.run import Run
 from oah.core.model.watches.watch import WATCH_METADATA_KEY
 from oah.core.policy.changes.pacing import RequestKind
-from oah.core.policy.changes.tasks import SCHEDULE_WAITS, has_preview
+from oah.core.policy.changes.tasks import SCHEDULE_WAITS
 from oah.core.policy.repositories.change_texts import Overruling
 from oah.core.policy.repositories.publishing import pushed_commits
 from oah.errors import AgentError
@@ -82,8 +77,6 @@ class ChangeGuard:
         self._is_scheduled = isinstance(record, dict) and record.get("scheduled") is True
         self._only_publishes = run.options.get("publish", {}).get("skip_agent", False)
         self._is_named = isinstance(record, dict) and record.get("named") is True
-        self._publishes = "publish" in run.options
-        self._is_unattended = self._is_scheduled or WATCH_METADATA_KEY in run.metadata
         self._has_pulled = False  # A turn that continues after an interruption keeps its files.
         self._state: str | None = None
 
@@ -99,30 +92,22 @@ class ChangeGuard:
         return "if_new" if self._is_named else "never"
 
     def admit(self, clone: Clone, record: CheckoutRecord) -> None:
-        """Raise AgentError if the run must not start because of what it would publish.
-
-        An automatic run must not publish a preview, which is work that no person has asked to publish. No run may
-        publish the files of a script that was cut short.
-        """
-        run, approval = self._run, record.state.approval
+        """Raise AgentError if the run would publish the files of a script that was cut short."""
         if self._script is not None and clone.files.exists():
-            if approval is None:  # A worker of release 0.7.0 may have added work since the last record.
+            if record.state.approval is None:  # A worker of release 0.7.0 may have added work since the last record.
                 self._script.forget()
             if self._only_publishes:
                 self._script.require_whole()
-        if approval is not None and approval.scope == "all":
-            return
-        work = self._tasks.read_work([run.session_id]).get(run.session_id) if record.state.base_commit else None
-        if not has_preview(work):
-            record.defer(approval=Approval(run_id=run.id, scope="all"))
-        elif self._is_unattended and self._publishes and has_preview(work, for_schedule=self._is_scheduled):
-            if self._is_scheduled:
-                self._changes.record_refusal(self._key, SCHEDULE_WAITS)
-            raise AgentError(
-                f"the run did not start, because the change '{self._key.change}' has an unpublished preview here",
-                code="publish_unapproved",
-                hint="read it with `oah change diff`, then publish or undo it",
-            )
+
+    def refuse_for_preview(self) -> AgentError:
+        """Return the error of an automatic run that must wait for a preview, and note that a schedule waits."""
+        if self._is_scheduled:
+            self._changes.record_refusal(self._key, SCHEDULE_WAITS)
+        return AgentError(
+            f"the run did not start, because the change '{self._key.change}' has an unpublished preview here",
+            code="publish_unapproved",
+            hint="read it with `oah change diff`, then publish or undo it",
+        )
 
     def restore_start(self, record: CheckoutRecord) -> tuple[FinishedTurn, str] | None:
         """Undo an earlier pass of the change's script, if this run replaces it, and return None.
@@ -135,22 +120,14 @@ class ChangeGuard:
         return FinishedTurn(run_id=self._run.id, attempt=self._run.attempt, exit_code=0), ""
 
     def begin_turn(self, record: CheckoutRecord) -> None:
-        """Record that the files are about to change. A person's request to publish covers only a complete turn."""
-        if self._only_publishes:
-            return
-        approval = Approval(run_id=self._run.id)
-        if self._is_unattended and self._publishes:
-            approval = replace(approval, scope="schedule" if self._is_scheduled else "all")
-        record.approve(approval)
-        if self._script is not None:
+        """Remember the files that precede the change's script, if it has one."""
+        if self._script is not None and not self._only_publishes:
             self._script.begin(record)
 
-    def end_turn(self, record: CheckoutRecord) -> None:
-        """Record that the turn is complete."""
+    def end_turn(self) -> None:
+        """Record that the script is complete."""
         if self._script is not None and not self._only_publishes:
             self._script.advance("ended")
-        if self._publishes:
-            record.approve(Approval(run_id=self._run.id, scope="all"))
 
     def pass_check(self) -> None:
         """Record that the turn's files have passed the repository's check, if it has one."""

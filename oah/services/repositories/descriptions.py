@@ -31,6 +31,7 @@ class PublishRequest:
         topic: The fallback for the title of a session's first pull request.
         prompt: The fallback for the commit's subject. `reply` is the one for the description.
         explicit: Marks a run that only publishes. It also publishes failing work, and unchanged rejected work.
+        required_diff: The ID of the only diff that may be pushed.
     """
 
     pull_request: bool
@@ -41,6 +42,7 @@ class PublishRequest:
     body: str | None = None
     draft: bool | None = None
     explicit: bool = False
+    required_diff: str | None = None
 
 
 class Descriptions:

@@ -20,19 +20,18 @@ from oah.core.model.repositories.repository import (
 )
 from oah.core.parsing.forge_text import CUT_NOTE, defuse, defuse_title, visible_text
 from oah.core.policy.repositories import publishing as policy
-from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated, protect
+from oah.core.policy.repositories.branches import Proceed, find_rejected, list_new_roots, list_repeated
 from oah.core.policy.repositories.change_texts import Text, choose_text, enclose
-from oah.core.policy.repositories.filters import check_filters
 from oah.core.policy.repositories.sensitive_files import add_to_status
 from oah.errors import AgentError
 from oah.ports.clone import Clone
-from oah.ports.repositories import Forge, PreparedPush, PullRequest, Remote
+from oah.ports.repositories import Forge, PullRequest, Remote
 from oah.services.repositories.attempt import AttemptTools, CheckoutRecord, SavedFiles, read_token, retry
 from oah.services.repositories.change_guard import ChangeGuard
 from oah.services.repositories.checks import Checks
 from oah.services.repositories.committer import Committer
 from oah.services.repositories.descriptions import Descriptions, PublishRequest
-from oah.services.repositories.sensitive_changes import SensitiveChanges
+from oah.services.repositories.push_gate import PushGate
 from oah.services.repositories.session_environment import SessionEnvironment
 
 
@@ -69,7 +68,7 @@ class Publisher:
     checks: Checks
     committer: Committer
     descriptions: Descriptions
-    sensitive: SensitiveChanges
+    gate: PushGate
     change: ChangeGuard | None
     from_forge: bool
     closes: int | None
@@ -139,26 +138,9 @@ class Publisher:
         self._report_effects(request, branches, effect, rejected)
         if head != branches.remote:
             self.files.save(head)
-        with self.remote.prepare_push(head, base=self._state.base_commit, replaces=branches.remote) as push:
-            # A held push shows its patch on the forge, so plain text must be refused before that.
-            warnings = check_filters(push.try_filters()) if head != branches.remote else []
-            sensitive = self.sensitive.inspect(
-                branches, self._repository, push=push, record=self.record, tools=self.tools
-            )
-            if head != branches.remote:
-                self._send(push, branches)
-        for text in warnings:
-            self.record.warn(text)
+        sensitive = self.gate.push(branches, required_diff=request.required_diff)
         self.record.update(published_commit=head)
         return Pushed(publication=Publication(branch=self.branch, commit=head), branches=branches, sensitive=sensitive)
-
-    def _send(self, push: PreparedPush, branches: Branches) -> None:
-        self.committer.run_pre_push_hook(branches.head, branches.remote)
-        state = policy.remember_push(self._state, branches.head, self.run_id)
-        was_merged = branches.pull_request is not None and branches.pull_request.status == "merged"
-        self.record.store(replace(state, pull_request_url=None) if was_merged else state)
-        push.send(self.tools.find_secret)
-        self.record.defer(protected_commit=protect(branches, self._state, branches.head).protected_commit)
 
     def _report_effects(
         self, request: PublishRequest, branches: Branches, effect: Proceed, rejected: str | None

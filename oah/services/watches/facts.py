@@ -24,6 +24,7 @@ from oah.core.model.watches.watch import (
     read_issue_number,
     read_released_commit,
 )
+from oah.core.policy.changes.tasks import has_preview
 from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.core.policy.repositories.publishing import pushed_commits, was_pushed_by
 from oah.core.policy.repositories.sensitive_files import HELD
@@ -74,7 +75,8 @@ class SessionReader:
         )
         if facts.busy or (run is not None and not run.status.terminal):
             return self._add_open_runs(facts, session_id)
-        return replace(facts, unpushed=self._has_unpushed_work(session_id))
+        is_held = facts.change is None and has_preview(self.store.tasks.read_work([session_id]).get(session_id))
+        return replace(facts, unpushed=self._has_unpushed_work(session_id), has_preview=is_held)
 
     def read_local_states(
         self, threads: Mapping[ItemRef, Thread], marks: Mapping[ItemRef, SessionMark | None]

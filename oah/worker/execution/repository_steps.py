@@ -40,6 +40,7 @@ from oah.services.repositories.change_guard import ChangeGuard, continue_checkou
 from oah.services.repositories.continuation import resolve_pull_request
 from oah.services.repositories.definitions import read_repository, read_stored_definitions
 from oah.services.repositories.descriptions import PublishRequest
+from oah.services.repositories.previews import Previews
 from oah.services.repositories.review_rules import list_changes_to_review, read_review_rules
 from oah.services.repositories.script_passes import ScriptPasses
 from oah.services.repositories.sensitive_changes import SensitiveChanges
@@ -232,6 +233,15 @@ class AttemptRepository:
         self._run = self._started.run
         self._session = self._started.session
         self._is_child = DELEGATED in self._session.options
+        self._previews = Previews(
+            self._run,
+            publishes=self.publishes,
+            is_in_change=workflow.change is not None,
+            record=workflow.record,
+            files=clone.files,
+            tasks=self._store.tasks,
+            uploads=self._store.uploads,
+        )
         self._setup_failure: str | None = None
         self._work: Work | None = None
         self._publication: Publication | None = None
@@ -273,8 +283,10 @@ class AttemptRepository:
 
     def check_out(self, timer: PhaseTimer) -> TurnResult | None:
         """Clone or update the repository. Return the result of the turn if an earlier attempt has finished it."""
-        if self.workflow.change is not None:
-            self.workflow.change.admit(self._clone, self.workflow.record)
+        if (change := self.workflow.change) is not None:
+            change.admit(self._clone, self.workflow.record)
+        if self._previews.must_wait():
+            raise self._previews.refuse() if change is None else change.refuse_for_preview()
         if self._start is not None:
             self._setup_failure = self._start.run(timer)
             return None
@@ -313,7 +325,9 @@ class AttemptRepository:
             self.workflow.record_start()
 
     def begin_turn(self) -> None:
-        """Let a change record the files that precede the turn, which include the run's uploads."""
+        """Record that a turn begins. The files that precede it include the run's uploads."""
+        if not self._is_child:  # Only its lead publishes.
+            self._previews.begin_turn()
         if self.workflow.change is not None:
             self.workflow.change.begin_turn(self.workflow.record)
 
@@ -379,7 +393,8 @@ class AttemptRepository:
             return Done.CHECK
         with self._keeping_reply():
             if workflow.change is not None:
-                workflow.change.end_turn(workflow.record)
+                workflow.change.end_turn()
+            self._previews.end_turn()
             if not self._is_retry and workflow.finish_answer():
                 return Done.ANSWER
             if self.publishes or workflow.checks.report is not None:
@@ -438,6 +453,7 @@ class AttemptRepository:
         with self._tools.step("publish", publisher.branch) as data, publisher.recording_unpublished(self._work):
             pushed = publisher.push(request, self._work)
             self._publication = pushed.publication  # The run reports the push even if the pull request fails.
+            self._previews.end_push()
             self._publication = result = publisher.propose(request, pushed)
             data["output"] = result.pull_request_url or result.commit or "there is no change to publish"
 
@@ -500,6 +516,7 @@ class AttemptRepository:
             prompt=hide(self._run.input if is_input_a_title else self._topic),
             reply=hide(work.output),
             explicit=self.only_publishes,
+            required_diff=options.get("require_diff"),
         )
 
     @cached_property

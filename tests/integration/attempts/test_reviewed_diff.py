@@ -83,31 +83,67 @@ def publish(site):
     return site.client.result(site.client.wait(site.client.publish(site.session, title="Mine")))["warnings"]
 
 
-def test_publication_names_a_file_that_was_uploaded_after_the_last_diff(site):
+UNREAD = "the publication has changes that the session's diff did not show yet"
+
+
+def test_plain_publication_warns_of_a_file_that_was_uploaded_after_the_last_diff(site):
     site.open_session(repository=site.repository())
     site.agent.will("echo >> app")
     site.run()
     site.client.upload_file(site.session, "customers.csv", "Ann")
-    assert publish(site) == ["the publication has changes that the session's diff did not show yet: `customers.csv`"]
+    assert publish(site) == [UNREAD]
     assert (publish(site), site.server.changes()) == ([], {"app", "customers.csv"})
 
 
-def test_publication_of_a_session_without_a_diff_names_every_file(site):
-    site.open_session(repository=site.repository())
-    site.client.upload_file(site.session, "customers.csv", "Ann")
-    site.start_worker()
-    assert publish(site) == ["the publication has changes that the session's diff did not show yet: `customers.csv`"]
+def publish_diff(site, run):
+    queued = site.client.publish(site.session, title="Mine", require_diff=run["session_diff"]["id"])
+    return site.result(queued["id"])
 
 
-def test_publication_warns_if_the_last_diff_is_lost(site):
+@pytest.mark.parametrize(
+    "later",
+    [
+        pytest.param("echo unread > b", id="another-run"),
+        pytest.param("echo unread > b; git add b; git commit -qm B; git rm -q b", id="only-in-the-history"),
+        pytest.param(None, id="upload"),
+    ],
+)
+def test_publication_that_names_a_diff_refuses_any_other(site, later):
     site.open_session(repository=site.repository())
-    site.agent.will("echo >> app")
+    site.agent.will("echo >> app", *filter(None, [later]))
+    read = site.run()
+    site.run() if later else site.client.upload_file(site.session, "b", "unread")
+    refused = publish_diff(site, read)
+    assert (refused["code"], site.server.has_text("unread"), site.server.head()) == ("publish_changed", False, None)
+    site.server.on("main", "echo x > later")
+    result = publish_diff(site, refused)
+    assert (result["code"], UNREAD in result["warnings"], site.server.has_text("unread")) == (None, False, True)
+
+
+def test_diff_and_push_name_the_files_that_only_unpushed_commits_contain(site):
+    site.server.on("main", "echo .env > .gitignore")
+    site.open_session(repository=site.repository())
+    work = "echo DB=prod > .env; echo 1 > a; echo x > draft; echo wrong >> app; git add -f .; git commit -qm Work"
+    site.agent.will(work, "git rm -q --cached .env; echo 2 > a; mv draft moved; git checkout origin/main app")
+    assert "history_only" not in site.run()["session_diff"]
+    read = site.run()
+    assert read["session_diff"]["history_only"] == [".env", "app"]
+    result = publish_diff(site, read)
+    assert result["warnings"] == ["the pushed commits also contain files that the diff does not show: `.env`, `app`"]
+    assert "history_only" not in result["session_diff"]
+
+
+def test_diff_during_a_resolved_merge_is_the_pull_requests(site):
+    site.open_session(repository=site.repository())
+    resolve = "git merge origin/main >/dev/null || { git checkout --ours app; git add app; }"
+    site.agent.will("sed -i 1s/.*/mine/ app; git commit -qam Mine", resolve)
     site.run()
-    for patch in list(site.root.rglob("*.patch")):
-        patch.unlink()
-    site.client.upload_file(site.session, "customers.csv", "Ann")
-    [warning] = publish(site)
-    assert "could not be compared" in warning
+    site.server.on("main", "sed -i 1s/.*/theirs/ app; echo x > later")
+    read = site.run()
+    patch = site.client.session_diff(site.session)
+    assert (b"-theirs\n+mine" in patch, b"later" in patch) == (True, False)
+    assert publish_diff(site, read)["code"] is None
+    assert apply_to_main(site, patch) == git(site.server.path, "rev-parse", f"{BRANCH}^{{tree}}").strip()
 
 
 @pytest.fixture

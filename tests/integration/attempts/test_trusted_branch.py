@@ -2,13 +2,9 @@
 
 import pytest
 
-from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.sessions.project_config import ProjectFile
 from oah.core.options import NEEDS_RELEASE
-from oah.core.policy.access.admission import AdmissionRules
-from oah.core.specs.run import RunSpec
-from oah.ports.store.protocol import SubmitLimits
-from oah.services.runs import submit
+from tests.support.harnesses.published_session import submit_as_watch
 from tests.support.mocks.git_server import BRANCH
 
 pytestmark = pytest.mark.expensive
@@ -62,13 +58,8 @@ def find_hold(site):
 
 
 def release(site, commit, *, by="watch:shop:ann"):
-    fields = {"publish": {"pull_request": True, "skip_agent": True}, "metadata": {"oah.watch": {"releases": commit}}}
-    spec, resources = RunSpec.parse({"input": "Push", **fields}), site.resources
-    shared = {"session_id": site.session, "workspace_id": DEFAULT_WORKSPACE, "rules": AdmissionRules(), "by": by}
-    run = submit.prepare(site.store.runs, resources.clock, resources.ids, spec, **shared)
-    accepted = site.store.submissions.submit([run], limits=SubmitLimits())
-    submit.enqueue_accepted(resources.broker, site.store, site.store.recovery.current_epoch(), accepted)
-    return site.result(run.id)
+    publish = {"pull_request": True, "skip_agent": True}
+    return site.result(submit_as_watch(site, site.session, record={"releases": commit}, by=by, publish=publish))
 
 
 def test_run_and_pull_request_name_sensitive_files_also_if_they_are_renamed_or_restored(open_site):
@@ -76,7 +67,8 @@ def test_run_and_pull_request_name_sensitive_files_also_if_they_are_renamed_or_r
     script = f"echo new > {WORKFLOW}; {COMMIT}; echo old > {WORKFLOW}"
     script += "; mv CODEOWNERS owners; mkdir deploy; echo > deploy/a.sh; echo > GEMINI.md"
     names = f"`{WORKFLOW}`, `CODEOWNERS`, `GEMINI.md`, `deploy/a.sh`"
-    assert publish(site, script)["warnings"] == [f"the push changes sensitive files: {names}"]
+    sensitive, hidden = publish(site, script)["warnings"]
+    assert (sensitive, hidden.endswith(f"`{WORKFLOW}`")) == (f"the push changes sensitive files: {names}", True)
     site.server.on("main", "echo rule > CLAUDE.md")
     merge = "git -c user.name=a -c user.email=a@example.test merge -q --no-edit origin/main"
     assert publish(site, f"{merge}; echo 2 > price")["warnings"] == []

@@ -81,3 +81,13 @@ def test_ciphertext_that_the_server_has_is_never_refused(published):
     assert session.run("git rebase -q origin/main").error is None
     assert session.server.subjects()[-1] == "By a person"
     assert git(session.server.path, "show", f"{BRANCH}:app") == "2\n"
+
+
+@pytest.mark.parametrize("smudge", ["tail -c +8 | tr n-za-m a-z", "true"], ids=["into-noise", "into-nothing"])
+def test_plain_text_is_refused_also_if_the_unlock_has_damaged_its_file(published, smudge):
+    """git-crypt empties a short file that is not encrypted."""
+    session = published(RULES)
+    session.run(f"echo my password is hunter2 > secrets/a.key; {COMMIT} Add", publish=False)
+    unlock = f"git config filter.crypt.clean 'echo cipher; tr a-z n-za-m'; git config filter.crypt.smudge '{smudge}'"
+    session.repository = replace(session.repository, setup=f"{unlock}; rm secrets/a.key; git checkout secrets/a.key")
+    assert (session.run(None).code, session.server.has_text("hunter2")) == ("publish_contains_secret", False)

@@ -5,6 +5,9 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.git.clone.setup import GitSetup
+from oah.adapters.homes.setup_entries import list_entries
+from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.core.policy.storage.setup_cache import RECORD, ROOT
 from oah.core.policy.storage.shared_bases import SETUP_SUBJECT, name_subject
 from tests.support.harnesses.published_session import PublishedSession
 from tests.support.mocks.git_server import BRANCH
@@ -184,3 +187,33 @@ def test_restore_that_fails_halfway_is_undone_before_the_setup(open_site, monkey
     monkeypatch.setattr(owner, method, fail_once)
     result, ran = workspace.start()
     assert (result.warned("cache was not used", "no space left"), ran) == (True, True)
+
+
+FILTER = "git config filter.crypt.clean 'tr A-Z a-z'; git config filter.crypt.smudge 'tr a-z A-Z'"
+
+
+@pytest.mark.parametrize(
+    ("unlock", "reason"),
+    [
+        ("mkdir .git/git-crypt; echo key > .git/git-crypt/key", ".git/git-crypt"),
+        (f"{FILTER}; rm a.key; git checkout a.key; grep TEXT a.key", "a.key again"),
+    ],
+    ids=["key-in-git", "decrypted-files"],
+)
+def test_setup_that_unlocks_files_runs_in_every_session(open_site, unlock, reason):
+    workspace = Workspace(open_site, unlock)
+    workspace.server.on("main", "echo '*.key filter=crypt' > .gitattributes; echo text > a.key")
+    for _ in range(2):
+        result, ran = workspace.start()
+        assert (ran, result.warned("was not cached", reason)) == (True, True)
+
+
+def test_setup_that_only_configures_a_filter_is_cached_unless_an_earlier_release_has_saved_it(open_site):
+    workspace = Workspace(open_site, f"{FILTER}; mkdir lib/node_modules; git fetch -q . HEAD")
+    assert (workspace.start()[1], workspace.start()[1]) == (True, False)
+    [entry] = list_entries(workspace.blobs, ROOT)
+    store = SnapshotStore(workspace.blobs, entry)
+    store.write(RECORD, store.read_pack(RECORD).replace(b"has_whole_filters", b"unknown"))
+    result, ran = workspace.start()
+    assert (ran, result.warned("cache was not used", "git filter")) == (True, True)
+    assert not workspace.start()[1]

@@ -8,11 +8,27 @@ from dataclasses import asdict, dataclass
 from sqlalchemy import update
 
 from oah.adapters.sql.schema.runs import sessions
+from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.repositories.repository import GitRepository
+from oah.core.policy.access.admission import AdmissionRules
+from oah.core.specs.run import RunSpec
+from oah.ports.store.protocol import SubmitLimits
+from oah.services.runs import submit
 from tests.support import eventually
 from tests.support.agents.scripted_agent import failure, reply
 from tests.support.harnesses.attempts import AGENT, ENDED
 from tests.support.mocks.worker_doubles import Scripted
+
+
+def submit_as_watch(site, session_id, *, record=None, by="watch:shop:ann", **fields):
+    """Queue a run as the leader does for a watched repository, and return its ID."""
+    spec = RunSpec.parse({"input": "Repair", "metadata": {"oah.watch": record or {}}, **fields})
+    resources = site.resources
+    shared = {"session_id": session_id, "workspace_id": DEFAULT_WORKSPACE, "rules": AdmissionRules(), "by": by}
+    run = submit.prepare(site.store.runs, resources.clock, resources.ids, spec, **shared)
+    accepted = site.store.submissions.submit([run], limits=SubmitLimits())
+    submit.enqueue_accepted(resources.broker, site.store, site.store.recovery.current_epoch(), accepted)
+    return run.id
 
 
 @dataclass

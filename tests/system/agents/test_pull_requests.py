@@ -85,3 +85,23 @@ def test_agent_fixes_the_check_and_updates_the_pull_request_after_losing_its_wor
         ["Note the price", "Set the price to 3"],
         {"note": "3", "price": "3"},
     )
+
+
+def test_turn_that_leaves_a_server_writing_its_log_opens_its_pull_request(fleet, gitea, tmp_path):
+    client, repo = fleet.client, gitea.create({"price": b"1\n"})
+    client.set_repository("logging", repo.url, secret="GIT", check="grep -x 2 price")
+    server = "setsid sh -c 'while :; do date +%N >> dev.log; sleep 0.01; done' >/dev/null 2>&1 &"
+    work = Response(tool="Bash", arguments={"command": f"echo 2 > price; echo started > dev.log; {server}"})
+    texts = "<commit-message>Set the price</commit-message><pr-title>Set the price</pr-title>"
+    with mock_model() as model:
+        env = real_agents.environment("claude-code-direct", model.url, tmp_path)
+        session = client.create_session("claude-code-direct", repository="logging", permissions="all", env=env)["id"]
+        receipt = client.submit(session, f"Work\n{model.plan(work, 'Changed.', texts)}", publish={"pull_request": True})
+        run = client.wait(receipt["id"], timeout=400)
+        client.close_session(session)
+    assert (run["error"], run["check"]["status"]) == (None, "passed")
+    assert any(each.startswith("not published: `dev.log`") for each in run["warnings"]), "the server kept writing"
+    assert ([each["title"] for each in repo.pull_requests()], repo.changes(session)["price"]) == (
+        ["Set the price"],
+        "2",
+    )

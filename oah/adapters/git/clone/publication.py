@@ -10,7 +10,9 @@ from functools import partial
 from oah.adapters.git.clone.files import GitFiles
 from oah.adapters.git.clone.shell import CloneShell
 from oah.adapters.git.clone.summary import parse_summary
-from oah.core.model.repositories.outgoing import FilteredBlob, FilterTrial, Work
+from oah.adapters.git.command import SCRIPTS
+from oah.adapters.git.session_change import parse_session_change
+from oah.core.model.repositories.outgoing import FilteredBlob, FilterTrial, SessionChange, Work
 from oah.core.policy.repositories.change_texts import ChangeSummary
 from oah.errors import AgentError
 
@@ -39,6 +41,11 @@ class GitPublication:
         self._shell.inspections.clear()
         found = self._shell.call("undo_own_commits", trailer).split()
         return Work(*found) if len(found) == len(Work.__slots__) else None
+
+    def describe_change(self, commit: str) -> SessionChange:
+        shell = self._shell.including(SCRIPTS / "session_change.sh")
+        script = 'base=$(find_clone_base) && describe_session_change "$base" "$1^{tree}"'
+        return parse_session_change(shell.run(script, commit))
 
     def pre_push_command(self, commit: str, replaces: str | None) -> str | None:
         """Return a shell command that runs the pre-push hook, if the clone has one. OAH pushes the LFS files."""
@@ -89,7 +96,13 @@ def _parse_trial(line: str) -> FilterTrial | None:
     fields = [None if each == "-" else each for each in line.split()]
     if len(fields) != len(FilterTrial.__slots__):
         return None
-    can_decode, decoded, encoded, file, encoded_file = fields
+    can_decode, decoded, encoded, file, encoded_file, recoded, recoded_again = fields
     return FilterTrial(
-        can_decode=bool(can_decode), decoded=decoded, encoded=encoded, file=file, encoded_file=encoded_file
+        can_decode=bool(can_decode),
+        decoded=decoded,
+        encoded=encoded,
+        file=file,
+        encoded_file=encoded_file,
+        recoded=recoded,
+        recoded_again=recoded_again,
     )

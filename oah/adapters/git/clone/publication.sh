@@ -128,6 +128,7 @@ summarize() {
 
 # Run git's conversions with the filter $1 for the file $2 and its blob $3. Print a line with the fields of a
 # `FilterTrial`, where a dash stands for a failure. The line is empty if the clone lacks that filter.
+# git-crypt decodes short plain text to nothing, so an empty result counts only if the blob starts as the filter's do.
 # The file .git/oah-attributes names the filter for a path whose rule a later commit has removed.
 try_filter() {
   name=$1 path=$2 blob=$3
@@ -138,15 +139,18 @@ try_filter() {
   printf '* filter=%s\n' "$name" > .git/oah-attributes
   applied=$(with check-attr -z filter -- "$path" | sed -zn 3p | tr -d '\0')
   [ "$applied" = "$name" ] && { has clean || has process; } || { echo; return; }
-  can_decode=- decoded=-
-  if has smudge || has process; then
-    can_decode=yes
-    with cat-file --filters --path="$path" "$blob" > .git/oah-content &&
-      decoded=$(without hash-object --path="$path" .git/oah-content)
-  fi
-  g cat-file blob "$blob" > .git/oah-content || exit
-  encoded=$(with hash-object --path="$path" .git/oah-content) || encoded=-
+  encode() { with hash-object --path="$path" "$1" || echo -; }
+  header() { g cat-file blob "$1" | od -An -N4 -tx1; }
+  has_same_header() { [ "$(header "$blob")" = "$(header "$(with hash-object -w --path="$path" "$sample")")" ]; }
   file=$(without hash-object -- "$path") || file=-
-  encoded_file=$(with hash-object -- "$path") || encoded_file=-
-  echo "$can_decode $decoded $encoded $file $encoded_file"
+  encoded_file=$(encode "./$path")
+  can_decode=- decoded=- sample=./$path
+  if has smudge || has process; then
+    can_decode=yes sample=.git/oah-content
+    with cat-file --filters --path="$path" "$blob" > "$sample" && { [ -s "$sample" ] || has_same_header; } &&
+      decoded=$(without hash-object --path="$path" "$sample")
+  fi
+  recoded="$(encode "$sample") $(encode "$sample")"
+  g cat-file blob "$blob" > .git/oah-content || exit
+  echo "$can_decode $decoded $(encode .git/oah-content) $file $encoded_file $recoded"
 }

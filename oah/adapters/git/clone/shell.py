@@ -47,8 +47,8 @@ class CloneShell:
         """OAH's own small files in the clone."""
         return Notes(Tree(self.top, (self.user.uid, self.user.gid)))
 
-    def including(self, library: str) -> CloneShell:
-        """Return a shell that also has the functions of a file in this package."""
+    def including(self, library: str | Path) -> CloneShell:
+        """Return a shell that also has the functions of a file, which is by default in this package."""
         return replace(self, libraries=(*self.libraries, _DIRECTORY / library))
 
     def call(self, function: str, *arguments: str, stdin: bytes | IO[bytes] = b"") -> str:

@@ -22,7 +22,7 @@ from oah.core.model.changes.change import StartRequest
 from oah.core.policy.access.admission import validate_idempotency_key, validate_name
 from oah.core.specs.base import Body
 from oah.core.specs.change import ChangeRun, ChangeSession, Patterns
-from oah.core.specs.repository import PublishBody
+from oah.core.specs.repository import PublishFields
 from oah.services.access import workspaces
 from oah.services.changes.actions import ChangeActions
 from oah.services.changes.batches import Batches
@@ -60,7 +60,7 @@ class StartChangeBody(ChangeActionBody):
     )
 
 
-class PublishChangeBody(ChangeActionBody, PublishBody):
+class PublishChangeBody(ChangeActionBody, PublishFields):
     """A request to publish a change's finished work."""
 
     pull_request: bool = Field(default=True, description="Open or update pull requests. If false, only push.")
@@ -124,7 +124,7 @@ def publish_change(
     name: Name, body: PublishChangeBody, state: ApiStateDep, caller: Caller, _: HeldForgeCall
 ) -> Response:
     """Queue a run that publishes each finished and unpublished diff. One that is empty closes its pull request."""
-    publish = body.model_dump(include=set(PublishBody.model_fields), exclude_none=True)
+    publish = body.model_dump(include=set(PublishFields.model_fields), exclude_none=True)
     reports = _build_actions(name, body, state, caller).publish(publish)
     return json_response(result_document(name, reports, dry_run=body.dry_run))
 

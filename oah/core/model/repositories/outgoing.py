@@ -13,6 +13,23 @@ class Work:
     head: str
 
 
+@dataclass(frozen=True, slots=True)
+class FileVersion:
+    """The content that a commit gives a file."""
+
+    path: str
+    blob: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionChange:
+    """The facts about a clone's whole change that its patch does not give. `DiffSummary` describes them."""
+
+    id: str
+    history_only: tuple[str, ...]
+    is_pushed: bool
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FilteredBlob:
     """A version of a file that the server lacks, and for whose path `.gitattributes` names a filter.
@@ -40,6 +57,8 @@ class FilterTrial:
         encoded: The blob after it has passed through the filter as a new file would.
         file: The working file, without the filter.
         encoded_file: The working file, through the filter.
+        recoded: The decoded blob, or the working file if the filter cannot decode, through the filter.
+        recoded_again: The result of repeating that.
     """
 
     can_decode: bool
@@ -47,3 +66,5 @@ class FilterTrial:
     encoded: str | None
     file: str | None
     encoded_file: str | None
+    recoded: str | None
+    recoded_again: str | None

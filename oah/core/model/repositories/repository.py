@@ -149,7 +149,7 @@ class HeldCommit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Approval:
-    """Permission for automatic runs to publish the files of a session that belongs to a named change.
+    """Permission for automatic runs to publish a session's files.
 
     It covers the files as the run `run_id` has left them. `scope` says which automatic runs may publish. With
     `schedule`, only the runs of the change's schedule may, because they continue the schedule's own unfinished turn.
@@ -195,7 +195,7 @@ class Checkout:
         unpublished_tree: The files of the latest publication, if it failed through no fault of theirs.
         environment: The environment file that a run has read last.
         hold: The work that the latest publication has held back.
-        approval: None outside a change, and if release 0.7.0 has saved the checkout last.
+        approval: Releases up to 0.10.0 keep it only in a change, and release 0.7.0 drops it.
     """
 
     base_commit: str

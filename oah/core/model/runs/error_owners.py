@@ -125,17 +125,17 @@ _CODES = {
         not_a_repository not_found not_inside_a_run not_its_child not_quarantined not_redrivable not_text not_waiting
         on_busy_unsupported option_unsupported origin_mismatch own_session path_conflict payload_too_large pool_reserved
         person_budget_exhausted
-        publish_unapproved question_open question_over queue_full quota_exceeded rate_limited ref_missing
-        repository_forbidden repository_not_allowed repository_not_found repository_ref_not_found repository_unrelated
-        request_too_old rollout_ended rollout_moves rollout_open run_not_active run_not_finished run_not_waiting
-        run_requeue_invalid_status run_stopping run_waiting schedule_changed secret_bound secret_missing secret_reserved
-        session_busy session_closed session_conflict session_expired session_field_fixed session_key_taken
-        schema_too_complex session_mailbox setup_failed
-        snapshot_unavailable spawn_too_large steer_unsupported step_not_open supervised too_many_children too_many_ids
-        too_many_held_requests too_many_live_children too_many_readers too_many_schedules too_many_secrets
-        too_many_steps too_many_uploads too_many_viewers tree_too_deep typing_busy unauthorized unknown_agent
-        unknown_capability unknown_event unknown_repository unknown_timezone unsupported_version webhook_inactive
-        workers_embedded workspace_mismatch worktree_occupied writer_present
+        publish_changed publish_unapproved question_open question_over queue_full quota_exceeded rate_limited
+        ref_missing repository_forbidden repository_not_allowed repository_not_found repository_ref_not_found
+        repository_unrelated request_too_old rollout_ended rollout_moves rollout_open run_not_active run_not_finished
+        run_not_waiting run_requeue_invalid_status run_stopping run_waiting schedule_changed secret_bound secret_missing
+        secret_reserved session_busy session_closed session_conflict session_expired session_field_fixed
+        session_key_taken schema_too_complex session_mailbox setup_failed snapshot_unavailable spawn_too_large
+        steer_unsupported step_not_open supervised too_many_children too_many_ids too_many_held_requests
+        too_many_live_children too_many_readers too_many_schedules too_many_secrets too_many_steps too_many_uploads
+        too_many_viewers tree_too_deep typing_busy unauthorized unknown_agent unknown_capability unknown_event
+        unknown_repository unknown_timezone unsupported_version webhook_inactive workers_embedded workspace_mismatch
+        worktree_occupied writer_present
     """,
 }
 FAULTS: Mapping[str, Fault] = {code: fault for fault, codes in _CODES.items() for code in codes.split()}

@@ -420,6 +420,7 @@ class SessionFacts:
         unpushed: Whether the last run that started may have left changes that it did not push.
         hold: The work that waits for a writer's release.
         change: The rules of the named change that has created the session.
+        has_preview: Whether a session outside a change has work that nobody has asked to publish.
     """
 
     is_open: bool = False
@@ -437,3 +438,4 @@ class SessionFacts:
     unpushed: bool = False
     hold: HeldCommit | None = None
     change: RepairRules | None = None
+    has_preview: bool = False

@@ -14,6 +14,7 @@ from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.watches.forge import Check
 
 SCHEDULE_WAITS = "the schedule waits until the preview is published"
+_REPAIRS_WAIT = "repairs wait until the preview is published"
 _MAX_NOTE_CHARACTERS = 500
 _UNSUCCESSFUL = {
     RunStatus.FAILED: TaskState.FAILED,
@@ -62,6 +63,8 @@ def has_unpublished_work(work: Work, *, is_proposed: bool) -> bool:
         return checkout is not None and checkout.published_commit is None
     if published is not None and published.id == captured.id:
         return False
+    if captured.diff.history_only:
+        return True
     if captured.diff.files == 0:
         return is_proposed
     digest = published.diff.digest if published and published.diff else None
@@ -69,16 +72,21 @@ def has_unpublished_work(work: Work, *, is_proposed: bool) -> bool:
 
 
 def has_preview(work: Work | None, *, for_schedule: bool = False) -> bool:
-    """Return whether a change's session may have work that nobody has asked to publish. Automatic work then waits."""
+    """Return whether a session may have work that nobody has asked to publish. Automatic work then waits."""
     checkout = work.session.checkout if work and is_open(work) else None
     if work is None or checkout is None or not checkout.base_commit:
         return False
     approval, captured = checkout.approval, work.captured
+    is_in_change = read_mark(work.session) is not None
     if approval is not None and approval.scope in (("all", "schedule") if for_schedule else ("all",)):
-        return False
+        if is_in_change or captured is None or captured.id == approval.run_id:
+            return False
+        approval = None  # A worker of release 0.10.0 has run since, or the approved run was lost.
+    if approval is None and captured is None:
+        return is_in_change
     if captured is None or (approval is not None and approval.run_id != captured.id):
         return True  # A lost worker captures nothing.
-    if approval is None and _is_repair(captured):
+    if (approval is None and _is_repair(captured)) or (captured.diff is not None and captured.diff.is_pushed):
         return False
     return has_unpublished_work(work, is_proposed=checkout.pull_request_url is not None)
 
@@ -194,14 +202,17 @@ def _describe_run(task: Task) -> str | None:
 def _describe_obstacle(task: Task) -> str | None:
     """Say why no automatic work happens."""
     member = task.member
-    if member is None or task.state.is_unfinished or task.state in (TaskState.MERGED, TaskState.REJECTED):
+    if task.state.is_unfinished or task.state in (TaskState.MERGED, TaskState.REJECTED):
         return None
     is_waiting = any(map(has_preview, task.works))
+    if member is None:
+        is_watched = task.pull_request is not None and task.has_open_pull_request and task.pull_request.is_watched
+        return _REPAIRS_WAIT if is_waiting and is_watched else None
     notes = [SCHEDULE_WAITS] * (is_waiting and member.refusal == SCHEDULE_WAITS)
     if task.pull_request is not None and task.has_open_pull_request:
         notes += ["it conflicted with its base at the last refresh"] * task.pull_request.has_conflict
         if member.is_stopped:
             notes.append("repairs are stopped")
         elif is_waiting and task.pull_request.is_watched:
-            notes.append("repairs wait until the preview is published")
+            notes.append(_REPAIRS_WAIT)
     return "; ".join(notes)

@@ -38,16 +38,18 @@ def select_filter_variables(variables: Mapping[str, str]) -> dict[str, str]:
 def classify(blob: FilteredBlob, trial: FilterTrial | None) -> Verdict:
     """Decide whether a blob is its filter's output. `trial` is None if the clone lacks the filter.
 
-    Encryption can give another result each time, so a blob also counts if the filter can decode it.
+    The filter must give the same blob again. If it gives another result each time, it need only decode the blob.
     """
     if trial is None:
         return Verdict.NO_FILTER
     if blob.id in (trial.encoded, trial.encoded_file):
         return Verdict.FILTERED
-    if trial.can_decode:
+    if trial.recoded == trial.recoded_again:
+        is_converted = trial.recoded == blob.id
+    elif trial.can_decode:
         is_converted = trial.decoded not in (None, blob.id)
     else:  # Only the working file can show what the blob was made from.
-        is_converted = blob.is_final and trial.encoded_file is not None
+        is_converted = blob.is_final
     if is_converted and blob.id != trial.file:
         return Verdict.FILTERED
     return Verdict.FILTER_FAILS if trial.encoded is None else Verdict.UNFILTERED

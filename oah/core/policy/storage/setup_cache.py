@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from datetime import timedelta
@@ -18,6 +19,10 @@ RECORD = "record"
 """Name of the blob that describes an entry. It is written last, so an entry without it is incomplete."""
 RESTORED = "restored from the cache"
 """The output of a `setup` step that has used an entry."""
+SAVED_IN_GIT = (".git/hooks/", ".git/info/")
+"""The parts of `.git` whose new files belong to a result."""
+_DISPENSABLE_IN_GIT = re.compile(r"\.git/(hooks|info|branches|refs(/.*)?|oah-[^/]*|[A-Z_]+|packed-refs|gc\.\w+)")
+"""The other entries of `.git` that a later session does not need. A changed ref is found by other means."""
 _MAX_AGE_SECONDS = MAX_AGE.total_seconds()
 _ENTRIES_PER_REPOSITORY = 10
 
@@ -72,6 +77,26 @@ def find_expired_entries(entries: Iterable[str], *, now: float) -> set[str]:
             expired.add(entry)
         newer.append(entry)
     return expired
+
+
+def configures_filter(settings: Iterable[str]) -> bool:
+    """Return whether any of these git settings belongs to a filter other than LFS."""
+    return any(each.startswith("filter.") and not each.startswith("filter.lfs.") for each in settings)
+
+
+def find_unsaved_effect(added: Iterable[str], rewritten: Iterable[str], settings: Iterable[str]) -> str | None:
+    """Return why a cached result would give less than its setup, if it would.
+
+    The arguments are the paths that the setup added to the clone, those that it wrote again, and the git settings that
+    it changed. A tool such as git-crypt stores its key in `.git`, and checks out files that git then sees as unchanged.
+    """
+    in_git = (each for each in added if each.startswith(".git/") and not each.startswith(SAVED_IN_GIT))
+    if unsaved := sorted(each for each in in_git if not _DISPENSABLE_IN_GIT.fullmatch(each)):
+        return f"it wrote {unsaved[0]}, which is not part of the result"
+    files = sorted(each for each in rewritten if each.partition("/")[0] != ".git")
+    if files and configures_filter(settings):
+        return f"it checked out {files[0]} again with a new git filter"
+    return None
 
 
 def list_untouched(paths: Iterable[str], written: Collection[str]) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""Decide how a watch continues a pull request that a change has opened."""
+"""Decide how a watch continues a pull request that a change has opened, and when it waits for a preview."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from oah.core.policy.watches.view import Record, Submit, ThreadView
 
 
 def is_halted(view: ThreadView, requests: Sequence[Request]) -> bool:
-    """Return whether the change that opened this pull request forbids a run now.
+    """Return whether a preview, or the change that opened this pull request, forbids a run now.
 
     A writer's explicit command is allowed, unless it would publish a preview: work that no person has asked to publish.
     """
     rules = view.session.change
     if rules is None:
-        return False
+        return view.session.has_preview
     if has_explicit(requests):
         return rules.preview == "same_session"
     return rules.is_halted or rules.preview is not None
@@ -29,17 +29,19 @@ def is_halted(view: ThreadView, requests: Sequence[Request]) -> bool:
 def report_wait(view: ThreadView) -> Record | None:
     """Turn on a pull request's status comment if a preview blocks a writer's request.
 
-    A preview is a change's work that no person has asked to publish.
+    Outside a change, whose table reports it, a failed check counts too.
     """
     rules = view.session.change
-    is_waiting = rules is not None and rules.preview is not None and view.thread.is_live and bool(view.requests)
+    has_failure = any(each.state == "failed" for each in view.checks)
+    is_blocked = bool(view.requests) and (view.session.has_preview if rules is None else rules.preview is not None)
+    is_waiting = view.thread.is_live and (is_blocked or (has_failure and view.session.has_preview))
     return Record(replace(view.thread, reports=True)) if is_waiting and not view.thread.reports else None
 
 
 def postpone_refused(view: ThreadView) -> Record | None:
     """Mark a run's requests as unhandled again if the worker refused the run because of a preview.
 
-    A preview is a change's work that no person has asked to publish. It can be queued just before the watch's run.
+    The run that makes the preview can be queued just before the watch's run.
     """
     thread, result = view.thread, view.session.run
     if result is None or thread.unfinished is None or not result.error.startswith(UNAPPROVED):

@@ -17,7 +17,7 @@ def release(view: ThreadView) -> Action | None:
     Without held work, a comment with a full ID is declined, and one with a short ID is an ordinary prompt.
     """
     thread, hold = view.thread, view.session.hold
-    if thread.run_id is not None or (thread.is_live and view.session.busy):
+    if thread.run_id is not None or (thread.is_live and (view.session.busy or view.session.has_preview)):
         return None
     requests = [each for each in view.requests if each.released_commit is not None]
     if hold is None or not thread.is_live:

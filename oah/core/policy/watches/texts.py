@@ -271,7 +271,7 @@ def _name_state(view: ThreadView) -> str:
         return "stopped until the next request"
     if session.failure:
         return "waiting for a writer to allow the push" if _is_held(session) else "failed"
-    if thread.stalled:
+    if thread.stalled or session.has_preview:
         return "waiting for a person"
     return "waiting for a review" if _awaits_review(view) else "idle"
 
@@ -307,6 +307,11 @@ def _describe_hold(session: SessionFacts) -> str:
     if session.change is not None and session.change.preview is not None:
         name = session.change.key.change
         return f"Work here waits, because `oah change diff {name}` has a preview that nobody has published yet."
+    if session.has_preview:
+        return (
+            "Work here waits, because the session has changes that nobody has asked to publish."
+            " Its owner can read them with `oah session diff`, and then publish or undo them."
+        )
     if _is_held(session):
         return "The work changes sensitive files. OAH's comment about them has the command that pushes them."
     return ""

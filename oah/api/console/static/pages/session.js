@@ -45,9 +45,9 @@ const TURNS_PER_PAGE = 20;
 
 const isWritable = (session) => can("run") && session.state === "open";
 
-function Publishing(/** @type {Props} */ { session, writable }) {
+function Publishing(/** @type {Props} */ { session, diff, writable }) {
   const { id, checkout } = session;
-  const publish = useAction((pull_request) => post(`sessions/${id}/publish`, { pull_request }));
+  const publish = useAction((pull_request) => post(`sessions/${id}/publish`, { pull_request, require_diff: diff?.id }));
   const link = checkout.pull_request_url;
   return html`<div class="row spread">
     <div class="row">
@@ -75,7 +75,7 @@ function Changes(/** @type {Props} */ { session, latest, query }) {
   const runs = shown.current;
   const whole = runs.find((each) => each.session_diff);
   const run = chosen ?? whole ?? runs.find((each) => each.diff?.files) ?? runs.find((each) => each.diff);
-  return html`${session.checkout && html`<${Publishing} session=${session} writable=${isWritable(session)} />`}
+  return html`${session.checkout && html`<${Publishing} session=${session} diff=${whole?.session_diff} writable=${isWritable(session)} />`}
     ${
       run &&
       run !== whole &&

@@ -11,8 +11,14 @@ def blob(name="crypt", path="a.conf", **fields):
     return FilteredBlob(**{"path": path, "id": "blob", "filter": name, "commit": "0123456789abcdef"} | fields)
 
 
-def trial(decoded="blob", encoded="other", file="file", encoded_file="other", can_decode=True):
-    return FilterTrial(can_decode=can_decode, decoded=decoded, encoded=encoded, file=file, encoded_file=encoded_file)
+def trial(**fields):
+    """Describe plain text that a filter with random results passes through at a checkout."""
+    results = {"decoded": "blob", "encoded": "other", "file": "file", "encoded_file": "other"}
+    return FilterTrial(**{"can_decode": True, "recoded": "one", "recoded_again": "two", **results} | fields)
+
+
+def repeatable(recoded, **fields):
+    return trial(recoded=recoded, recoded_again=recoded, **fields)
 
 
 ONE_WAY = {"can_decode": False, "decoded": None}
@@ -32,7 +38,10 @@ ONE_WAY = {"can_decode": False, "decoded": None}
         pytest.param(trial(**ONE_WAY), True, Verdict.FILTERED, id="one-way-and-differs-from-the-file"),
         pytest.param(trial(**ONE_WAY), False, Verdict.UNFILTERED, id="one-way-and-only-in-the-history"),
         pytest.param(trial(**ONE_WAY, file="blob"), True, Verdict.UNFILTERED, id="one-way-and-the-working-file"),
-        pytest.param(trial(**ONE_WAY, encoded=None, encoded_file=None), True, Verdict.FILTER_FAILS, id="fails"),
+        pytest.param(repeatable(None, **ONE_WAY, encoded=None), True, Verdict.FILTER_FAILS, id="fails"),
+        pytest.param(repeatable("blob", decoded="text"), False, Verdict.FILTERED, id="survives-a-round-trip"),
+        pytest.param(repeatable("other", decoded="noise"), True, Verdict.UNFILTERED, id="decryption-damages-it"),
+        pytest.param(repeatable("blob", file="blob"), True, Verdict.UNFILTERED, id="symmetric-and-the-working-file"),
     ],
 )
 def test_blob_counts_only_as_the_filters_output(found, is_final, verdict):

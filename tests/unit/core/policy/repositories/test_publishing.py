@@ -165,3 +165,20 @@ def test_footer_has_the_notes_the_closed_issue_and_the_session():
     assert (text, session) == ("Body", "OAH session `ses_1`")
     parts = publishing.add_footer("Body", "ses_1", ["one", "two"], closes=7).split("\n\n")
     assert parts == [text, "**Note:** one.", "**Note:** two.", "Closes #7", session]
+
+
+@pytest.mark.parametrize(
+    ("code", "pushed_by", "is_kept"),
+    [
+        ("hook_failed", "run", False),
+        ("publish_rejected", "run", False),
+        ("repository_unreachable", "earlier", False),
+        ("repository_unreachable", "run", True),
+        ("repository_failed", "run", True),
+        ("publish_conflict", "earlier", True),
+        ("publish_held", "earlier", True),
+    ],
+)
+def test_own_commit_outlasts_a_failure_only_if_it_is_needed_or_may_be_pushed(code, pushed_by, is_kept):
+    checkout = publishing.remember_push(Checkout(base_commit="base"), "commit", pushed_by)
+    assert publishing.keeps_own_commit(code, checkout, "run") is is_kept

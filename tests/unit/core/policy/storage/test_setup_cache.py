@@ -5,6 +5,7 @@ import pytest
 from oah.core.policy.storage.setup_cache import (
     choose_entry,
     find_expired_entries,
+    find_unsaved_effect,
     has_moved,
     list_untouched,
     name_entry,
@@ -69,3 +70,18 @@ def test_parents_of_a_deeply_nested_file_stay():
 )
 def test_moved_branch_or_changed_tag_outdates_a_setup_that_read_it(current, moved):
     assert has_moved({"refs/heads/main": "a", "refs/tags/v1": "a"}, current) is moved
+
+
+@pytest.mark.parametrize(
+    ("added", "rewritten", "settings", "named"),
+    [
+        (["node_modules", ".git/hooks/pre-commit", ".git/info", ".git/FETCH_HEAD", ".git/oah-command"], [], [], None),
+        ([".git/git-crypt", ".git/git-crypt/keys"], [], [], ".git/git-crypt,"),
+        ([], ["a.key"], ["core.hookspath", "filter.lfs.clean"], None),
+        ([], [".git/index"], ["filter.strip.clean"], None),
+        ([], [".git/index", "b.key", "a.key"], ["filter.crypt.smudge"], " a.key "),
+    ],
+)
+def test_setup_is_not_cached_if_its_result_would_lack_a_key_or_decrypted_files(added, rewritten, settings, named):
+    reason = find_unsaved_effect(added, rewritten, settings)
+    assert named in reason if named else reason is None

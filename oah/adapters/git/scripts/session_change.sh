@@ -1,0 +1,37 @@
+# Shell functions that find a session's whole change. `shell_prelude` defines `g` and the refs.
+
+# Print the head, or during a merge a commit with the parents that the merge will have.
+find_tip() {
+  merging=$(g rev-parse -q --verify MERGE_HEAD) || { echo HEAD; return; }
+  commit_tree -m merge -p HEAD -p "$merging" 'HEAD^{tree}'
+}
+
+# Print the commit at which a clone's change starts. A clone from release 0.3.0 has no upstream ref until it fetches.
+find_clone_base() {
+  tip=HEAD
+  [ ! -e .git/MERGE_HEAD ] || tip=$(find_tip) || return
+  g merge-base "$tip" "$BASE_REF" "$UPSTREAM_REF" 2>/dev/null || g rev-parse --verify "$BASE_REF"
+}
+
+# Print the newest commit that a worktree shares with the user's checkout, unless that is older than its start $1.
+find_worktree_base() {
+  start=$(g rev-parse --verify --end-of-options "$1") || return
+  shared=$(g merge-base "$(find_tip)" "$start" main-worktree/HEAD 2>/dev/null) &&
+    { [ "$shared" = "$start" ] || g merge-base --is-ancestor "$start" "$shared"; } || shared=$start
+  echo "$shared"
+}
+
+# Describe a clone's change from commit $1 to tree $2, in three parts: the head, the server's commit, the head's tree and
+# $2, then the changed files, and then the blobs that only unpushed commits have.
+describe_session_change() {
+  tips=$(printf '%s\n' HEAD "$SYNCED_REF" 'HEAD^{tree}' "$2" | g cat-file --batch-check='%(objectname)') || return
+  printf '%s\n\n' "$tips"
+  g diff-tree -r -z --no-abbrev --no-renames --ignore-submodules=none "$1" "$2" -- || return
+  printf '\0'
+  { read -r head; read -r synced; } <<END
+$tips
+END
+  [ -e .git/MERGE_HEAD ] || { [ "$head" != "$1" ] && [ "$head" != "$synced" ]; } || return 0
+  g rev-list --objects --filter=object:type=blob --ignore-missing --missing=allow-any HEAD MERGE_HEAD \
+    --not --remotes=origin "$BASE_REF" "$SYNCED_REF" "$1^{tree}" "$2" --
+}

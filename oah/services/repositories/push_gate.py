@@ -1,0 +1,68 @@
+"""Decide about each push before it leaves, from the commits and blobs that the server lacks.
+
+The commits are first copied out of the agent's reach. They then pass these steps in order:
+
+1. They must have the diff that the caller has named, if any.
+2. Each new blob of a filtered path must be its filter's output.
+3. Sensitive files wait for a writer, if the work comes from an outsider's issue. That shows their patch on the forge,
+   so it follows the test for plain text.
+4. The repository's pre-push hook must agree.
+5. No commit may add a secret.
+
+`oah.services.repositories.previews` keeps an automatic run from starting on work that its owner holds back.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from oah.core.model.repositories.branches import Branches
+from oah.core.policy.repositories.branches import protect
+from oah.core.policy.repositories.filters import check_filters
+from oah.core.policy.repositories.outgoing import describe_history_only, require_same_change
+from oah.core.policy.repositories.publishing import remember_push
+from oah.ports.clone import ClonePublication
+from oah.ports.repositories import PreparedPush, Remote
+from oah.services.repositories.attempt import AttemptTools, CheckoutRecord
+from oah.services.repositories.committer import Committer
+from oah.services.repositories.sensitive_changes import SensitiveChanges
+from oah.services.repositories.session_environment import SessionEnvironment
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PushGate:
+    """The only way for a session's commits to reach the server."""
+
+    run_id: str
+    clone: ClonePublication
+    remote: Remote
+    tools: AttemptTools
+    record: CheckoutRecord
+    environment: SessionEnvironment
+    committer: Committer
+    sensitive: SensitiveChanges
+
+    def push(self, branches: Branches, *, required_diff: str | None) -> list[str]:
+        """Push the head unless the server has it, and return the pull request's sensitive files. Raises AgentError."""
+        head, is_new = branches.head, branches.head != branches.remote
+        if is_new and required_diff is not None:
+            require_same_change(required_diff, self.clone.describe_change(head))
+        with self.remote.prepare_push(head, base=self.record.state.base_commit, replaces=branches.remote) as push:
+            warnings = (
+                check_filters(push.try_filters()) + describe_history_only(push.list_history_only()) if is_new else []
+            )
+            repository = self.environment.current.repository
+            sensitive = self.sensitive.inspect(branches, repository, push=push, record=self.record, tools=self.tools)
+            if is_new:
+                self.committer.run_pre_push_hook(head, branches.remote)
+                self._send(push, branches)
+        for text in warnings:
+            self.record.warn(text)
+        return sensitive
+
+    def _send(self, push: PreparedPush, branches: Branches) -> None:
+        state = remember_push(self.record.state, branches.head, self.run_id)
+        was_merged = branches.pull_request is not None and branches.pull_request.status == "merged"
+        self.record.store(replace(state, pull_request_url=None) if was_merged else state)
+        push.send(self.tools.find_secret)
+        self.record.defer(protected_commit=protect(branches, self.record.state, branches.head).protected_commit)

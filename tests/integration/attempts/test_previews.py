@@ -1,0 +1,73 @@
+"""A watch's run never pushes work that the session's owner has not asked to publish."""
+
+import pytest
+
+from oah.core.policy.changes.tasks import has_preview
+from tests.support.harnesses.published_session import submit_as_watch
+from tests.support.mocks.git_server import BRANCH
+
+pytestmark = pytest.mark.expensive
+
+PUBLISH = {"pull_request": True, "title": "Work", "body": "Text"}
+
+
+@pytest.fixture
+def site(open_site):
+    site = open_site()
+    site.open_session(repository=site.repository(check="test ! -e broken", fix_turns=0))
+    site.agent.will("echo a > a")
+    site.run(publish=PUBLISH)
+    return site
+
+
+def repair(site):
+    """Return the error code of a repair, which must be the one that the watch expects."""
+    is_expected_to_wait = has_preview(site.store.tasks.read_work([site.session])[site.session])
+    site.agent.default = "echo $$ >> repaired"
+    code = site.result(submit_as_watch(site, site.session, publish=PUBLISH))["code"]
+    assert code == "publish_unapproved" or not is_expected_to_wait
+    return code
+
+
+@pytest.mark.parametrize(
+    "held",
+    [
+        pytest.param("echo held > try.txt", marks=pytest.mark.journey, id="file"),
+        pytest.param(
+            "echo held > try.txt; git add -A; git commit -qm Try; git rm -q try.txt", id="only-in-the-history"
+        ),
+        pytest.param(None, id="upload"),
+    ],
+)
+def test_repair_waits_until_the_owner_publishes(site, held):
+    if held is None:
+        site.client.upload_file(site.session, "try.txt", "held")
+    else:
+        site.agent.will(held)
+        site.run()
+    assert (repair(site), repair(site), site.server.has_text("held")) == ("publish_unapproved",) * 2 + (False,)
+    assert has_preview(site.store.tasks.read_work([site.session])[site.session])
+    assert site.result(site.client.publish(site.session, **PUBLISH)["id"])["code"] is None
+    assert (repair(site), "repaired" in site.server.changes()) == (None, True)
+
+
+def test_repair_follows_a_question_and_an_undone_preview(site):
+    site.server.on(BRANCH, "echo x > review")
+    site.agent.will("cat review", "echo held > try.txt", "rm try.txt")
+    for _ in range(3):
+        site.run()
+    assert repair(site) is None
+
+
+def test_repair_may_finish_work_whose_publication_has_failed(site):
+    site.agent.will("echo b > b; touch broken")
+    assert site.run(publish=PUBLISH)["code"] == "check_failed"
+    site.agent.will("rm broken")
+    assert (repair(site), site.server.changes()) == (None, {"a", "b"})
+
+
+def test_refused_diff_stays_a_preview(site):
+    site.agent.will("echo read > b", "echo held > c")
+    read, _ = site.run(), site.run()
+    queued = site.client.publish(site.session, require_diff=read["session_diff"]["id"], **PUBLISH)
+    assert (site.result(queued["id"])["code"], repair(site)) == ("publish_changed", "publish_unapproved")

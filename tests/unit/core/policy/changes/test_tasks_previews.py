@@ -1,0 +1,55 @@
+"""Decide whether a session outside a change has work that nobody has asked to publish."""
+
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+
+from oah.core.model.changes.task import PullRequestRecord, RunBrief, Work
+from oah.core.model.repositories.repository import Approval, Checkout
+from oah.core.model.runs.report import DiffSummary
+from oah.core.model.runs.run import RunStatus
+from oah.core.policy.changes.tasks import describe_task, has_preview
+from tests.support.samples.breakers import session_value
+
+
+def run(name, actor="key:ann", **diff):
+    summary = DiffSummary(**{"files": 1, "digest": name} | diff)
+    now = datetime(2026, 1, 1, tzinfo=UTC)
+    return RunBrief(id=name, status=RunStatus.COMPLETED, created_at=now, actor=actor, diff=summary)
+
+
+def work(approval, captured):
+    checkout = Checkout(base_commit="base", published_commit="head", pull_request_url="url", approval=approval)
+    session = replace(session_value("ses_1"), checkout=checkout)
+    return Work(session=session, last=captured, captured=captured, published=run("published"))
+
+
+HELD, APPROVED = Approval(run_id="last"), Approval(run_id="last", scope="all")
+
+
+@pytest.mark.parametrize(
+    ("approval", "captured", "expected"),
+    [
+        pytest.param(HELD, run("last"), True, id="changed-files"),
+        pytest.param(HELD, run("last", digest="published"), False, id="same-diff"),
+        pytest.param(HELD, run("last", digest="published", history_only=(".env",)), True, id="hidden-commit"),
+        pytest.param(HELD, run("last", is_pushed=True), False, id="took-in-a-persons-commit"),
+        pytest.param(HELD, run("published"), True, id="lost-worker"),
+        pytest.param(HELD, None, True, id="runs-deleted"),
+        pytest.param(APPROVED, run("last"), False, id="failed-publication"),
+        pytest.param(APPROVED, None, False, id="approved-and-runs-deleted"),
+        pytest.param(APPROVED, run("later"), True, id="earlier-release-ran-since"),
+        pytest.param(None, run("last"), True, id="earlier-release"),
+        pytest.param(None, run("last", actor="watch:shop"), False, id="earlier-releases-repair"),
+        pytest.param(None, None, False, id="earlier-release-and-runs-deleted"),
+    ],
+)
+def test_preview_is_work_without_an_approval_that_the_server_lacks(approval, captured, expected):
+    assert has_preview(work(approval, captured)) is expected
+
+
+@pytest.mark.parametrize("is_watched", [True, False])
+def test_task_says_that_repairs_wait(is_watched):
+    task = describe_task(work(HELD, run("last")), PullRequestRecord(url="url", is_watched=is_watched))
+    assert task.note == ("repairs wait until the preview is published" if is_watched else None)
