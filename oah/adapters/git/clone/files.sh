@@ -1,5 +1,6 @@
 # Shell functions that read a clone's files, and that all parts can use. `shell_prelude` defines `g` and the refs.
 
+# shellcheck disable=SC2034 # history.sh and publication.sh read it.
 SERVER_MERGE="Merge the server's changes"
 
 # Let git use a new, empty index until the shell exits.

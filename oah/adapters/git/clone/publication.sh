@@ -8,6 +8,7 @@ complete_tree() {
   tree=$1
   if [ -z "$tree" ]; then
     stage_privately
+    # shellcheck disable=SC2154 # stage_privately sets it.
     [ $staged = 0 ] && tree=$(g write-tree) || exit 1
   fi
   echo "$tree"

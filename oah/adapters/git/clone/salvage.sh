@@ -59,6 +59,7 @@ verify_history() {
       is_complete "$ref" || g update-ref --no-deref -d "$ref"
     done
   fi
+  # shellcheck disable=SC2046 # Each stash is an argument.
   g rev-list --objects --quiet --all --indexed-objects $(g stash list --format=%H) || exit
   [ ! -d .git/modules ] || find .git/modules -type d -name objects -prune | while read -r objects; do
     [ ! -e "${objects%objects}HEAD" ] ||

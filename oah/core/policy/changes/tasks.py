@@ -79,9 +79,9 @@ def has_preview(work: Work | None, *, for_schedule: bool = False) -> bool:
     approval, captured = checkout.approval, work.captured
     is_in_change = read_mark(work.session) is not None
     if approval is not None and approval.scope in (("all", "schedule") if for_schedule else ("all",)):
-        if is_in_change or captured is None or captured.id == approval.run_id:
+        if is_in_change or captured is None or captured.id <= approval.run_id:  # IDs sort by time.
             return False
-        approval = None  # A worker of release 0.10.0 has run since, or the approved run was lost.
+        approval = None  # A worker of release 0.10.0 has run since.
     if approval is None and captured is None:
         return is_in_change
     if captured is None or (approval is not None and approval.run_id != captured.id):

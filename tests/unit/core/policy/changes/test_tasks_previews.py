@@ -39,6 +39,7 @@ HELD, APPROVED = Approval(run_id="last"), Approval(run_id="last", scope="all")
         pytest.param(HELD, None, True, id="runs-deleted"),
         pytest.param(APPROVED, run("last"), False, id="failed-publication"),
         pytest.param(APPROVED, None, False, id="approved-and-runs-deleted"),
+        pytest.param(APPROVED, run("earlier"), False, id="approved-run-was-interrupted"),
         pytest.param(APPROVED, run("later"), True, id="earlier-release-ran-since"),
         pytest.param(None, run("last"), True, id="earlier-release"),
         pytest.param(None, run("last", actor="watch:shop"), False, id="earlier-releases-repair"),
