@@ -42,14 +42,13 @@ def test_pool_keeps_no_further_connection_to_a_nearly_full_server(postgres_url, 
         assert [each.closed for each in use_connections(database, 3)] == [False, False, True]
 
 
-def test_worker_opens_a_third_connection_only_after_a_wait(postgres_url, monkeypatch):
+@pytest.mark.parametrize("reason", ["QUEUE_SECONDS", "STALL_SECONDS", "PATIENCE_SECONDS"])
+def test_worker_shares_two_connections_until_it_has_a_reason_for_more(postgres_url, monkeypatch, reason):
+    for name in ("QUEUE_SECONDS", "STALL_SECONDS", "PATIENCE_SECONDS"):
+        monkeypatch.setattr(pool, name, 600)
     with closing(PostgresDatabase(postgres_url, process="worker")) as database, ThreadPoolExecutor(6) as threads:
-        with monkeypatch.context() as patch:
-            patch.setattr(pool, "PATIENCE_SECONDS", 600)
-            assert len({each for [each] in threads.map(use_connections, [database] * 60, [1] * 60)}) <= 2
-            patch.setattr(pool, "WAIT_SECONDS", 0.1)
-            with pytest.raises(Unavailable, match="are in use"):
-                use_connections(database, 3)
+        assert len({each for [each] in threads.map(use_connections, [database] * 60, [1] * 60)}) <= 2
+        monkeypatch.setattr(pool, reason, 1e-9)
         assert len(set(use_connections(database, 4))) == 4
 
 
