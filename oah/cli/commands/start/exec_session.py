@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import shutil
+import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from oah.cli.commands.start.private_server import is_in_scripted_terminal, leads_terminal
 from oah.cli.display.output import format_cell
 from oah.cli.errors import print_warning
 from oah.cli.parsing.arguments import omit_unset
@@ -135,6 +138,8 @@ def _create(server: ExecServer, options: ExecOptions) -> documents.Session:
         spec["worktree"] = {**spec["worktree"], "repo": _find_repository(spec["worktree"]["repo"])}
         if "ref" not in spec["worktree"]:
             _warn_about_uncommitted(Path(spec["worktree"]["repo"]))
+    if spec.get("repository", {}).get("branch") and not is_inside_run():
+        _check_hand_off(server.client, spec["repository"], options.workspace)
     needs_defaults = "agent" not in spec or server.takes_callers_keys()
     defaults = _get_workspace_defaults(server.client, options.workspace) if needs_defaults else {}
     agent = spec.get("agent") or defaults.get("agent")
@@ -159,6 +164,35 @@ def _warn_about_uncommitted(repository: Path) -> None:
 
     if has_uncommitted_changes(repository):
         print_warning(f"the worktree starts at the last commit, without your uncommitted changes in {repository}")
+
+
+def _check_hand_off(client: Client, repository: Spec, workspace: str | None) -> None:
+    """Warn if this checkout has work on the session's branch that the server lacks. In a terminal, raise Conflict.
+
+    Standard input is usually a note for the agent here, so it does not show whether a person has typed the command.
+    """
+    from oah.cli.repositories.unpushed_work import find_unpushed_work
+
+    checkout = find_checkout(Path.cwd())
+    if checkout is None or shutil.which("git") is None:
+        return
+    url = repository.get("url") or _find_stored_url(client, repository.get("name"), workspace)
+    if (work := find_unpushed_work(checkout, url, repository["branch"])) is None:
+        return
+    if work.commits:
+        commits = f"{work.commits} commit{'s' * (work.commits != 1)}"
+        problem = f"your branch {work.branch} has {commits} that {work.remote} lacks, so the agent would not get them"
+        if sys.stderr.isatty() and leads_terminal() and not is_in_scripted_terminal():
+            raise Conflict(format_cell(problem), hint=format_cell(f"first run: {work.push_command}"))
+        print_warning(format_cell(f"{problem}; to send them, run: {work.push_command}"))
+    if work.has_edits:
+        print_warning(format_cell(f"the agent does not get your uncommitted changes in {checkout}"))
+
+
+def _find_stored_url(client: Client, name: str | None, workspace: str | None) -> str:
+    with suppress(OahError):  # Creating the session reports an unknown repository or workspace.
+        return next((each["url"] for each in client.repositories(workspace=workspace) if each.get("name") == name), "")
+    return ""
 
 
 def _get_workspace_defaults(client: Client, workspace: str | None) -> dict[str, Any]:
