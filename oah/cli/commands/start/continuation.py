@@ -61,6 +61,20 @@ class Conversations:
         latest = max(candidates, key=lambda candidate: candidate.prompted_at).session
         return own.session if own is not None and latest["id"] in terminals.values() else latest
 
+    def list_recent_agents(self, *, is_project: bool) -> list[str | None]:
+        """Return the agents of this directory's latest prompts, newest first.
+
+        `is_project` means that the server has only this project's runs, so that all of them count.
+        """
+        runs = []
+        if is_project or self._local:
+            runs += self._client.runs(cwd=None if is_project else self._directory, limit=_RECENT_RUNS)
+        if not is_project and (elsewhere := self._records.read_elsewhere()):
+            with suppress(NotFound):
+                runs += self._client.runs(session=elsewhere, limit=1)
+        own = sorted((each for each in runs if not each["parent_run_id"]), key=lambda each: each["created_at"])
+        return [each.get("agent") for each in reversed(own)]
+
     def _find_local(self, agent: str | None, workspace: str | None) -> _Candidate | None:
         if not self._local:
             return None

@@ -7,6 +7,7 @@ import socket
 from abc import ABC, abstractmethod
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
 
@@ -160,8 +161,10 @@ class ExecServer(ABC):
         programs = self._agents.list_programs(get_arguments(spec, defaults))
         pool = spec.get("pool") or defaults.get("pool") or "default"
         served = list_served(self.client, programs, pool) if self.shared else []
-        agent = self._agents.choose(programs, served, local=self.takes_callers_keys())
-        click.echo(f"using the agent {agent}", err=True)
+        list_recent = cache(lambda: self.conversations.list_recent_agents(is_project=not self.shared))
+        agent = self._agents.choose(programs, served, local=self.takes_callers_keys(), list_recent=list_recent)
+        is_habit = list_recent.cache_info().currsize
+        click.echo(f"using the agent {agent}" + ", which this project used last" * is_habit, err=True)
         return {"agent": agent, **self._agents.adapt_fallback(agent, spec, defaults)}
 
     def is_model(self, agent: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from importlib import resources
@@ -85,7 +85,14 @@ class InstalledAgents:
 
         return [each._replace(successor="") if arguments else each for each in list_recommended(self.profiles)]
 
-    def choose(self, programs: Sequence[Drivers], served: Collection[str] = (), *, local: bool) -> str:
+    def choose(
+        self,
+        programs: Sequence[Drivers],
+        served: Collection[str] = (),
+        *,
+        local: bool,
+        list_recent: Callable[[], Iterable[str | None]] = tuple,
+    ) -> str:
         """Choose an available coding agent, preferring one for which the user has a key. Raises InvalidRequest.
 
         `served` names the agents of a running server. The user's keys are considered only with `local`. If the server
@@ -96,10 +103,12 @@ class InstalledAgents:
         configured = configured or [name for name, caller in callers.items() if caller.exported]
         configured = configured or [name for name, caller in callers.items() if caller.has_configured_provider()]
         if not local or any(name in served for names in programs for name in names):
-            return choose_agent(programs, served, configured)
+            return choose_agent(programs, served, configured, list_recent)
         available = {*served, *self.list_installed()}
-        agent = choose_agent(programs, available, configured)
-        return agent if self.passes_check(agent) else choose_agent(programs, available - {agent}, configured)
+        agent = choose_agent(programs, available, configured, list_recent)
+        return (
+            agent if self.passes_check(agent) else choose_agent(programs, available - {agent}, configured, list_recent)
+        )
 
     def list_installed(self) -> list[str]:
         """Return the profiles whose programs are found."""

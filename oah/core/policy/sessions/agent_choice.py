@@ -2,24 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from oah.core.model.sessions.drivers import Drivers
 from oah.errors import InvalidRequest
 
 
 def choose_agent(
-    programs: Iterable[Sequence[str]], available: Collection[str], configured: Collection[str] = ()
+    programs: Iterable[Sequence[str]],
+    available: Collection[str],
+    configured: Collection[str] = (),
+    list_recent: Callable[[], Iterable[str | None]] = tuple,
 ) -> str:
     """Return the profile of the only installed agent program or, if there are several, of the only `configured` one.
 
-    `programs` lists each program's profiles in order of preference. If no single program stands out, this raises
-    InvalidRequest with the choices.
+    `programs` lists each program's profiles in order of preference. If no single program stands out, the project's
+    latest one is chosen. `list_recent` returns the profiles of its runs, newest first. If that does not decide either,
+    this raises InvalidRequest with the choices.
     """
-    best = [name for names in programs if (name := next((each for each in names if each in available), None))]
-    for candidates in (best, [name for name in best if name in configured]):
-        if len(candidates) == 1:
-            return candidates[0]
+    best = {name: names for names in programs if (name := next((each for each in names if each in available), None))}
+    candidates = [name for name in best if name in configured] or list(best)
+    if len(candidates) == 1:
+        return candidates[0]
+    if candidates and (
+        latest := next((name for used in list_recent() for name in candidates if used in best[name]), None)
+    ):
+        return latest
     if best:
         raise InvalidRequest("several agents are installed", hint=f"pass --agent with one of: {', '.join(best)}")
     hint = "install one (see `oah agent list --here`), or pass --agent with one of: "
