@@ -48,6 +48,7 @@ from oah.core.model.watches.watch import (
     read_pull_request_number,
 )
 from oah.core.options import CHANGE
+from oah.core.policy.repositories.publishing import find_publishing_run
 from oah.errors import RequestError
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 
@@ -229,4 +230,5 @@ def _proposal_from_row(row: Sequence[Any]) -> Proposal:
         number=read_pull_request_number(checkout.pull_request_url),
         own=repository.pull_request is None,
         actor=actor,
+        pushed_by=find_publishing_run(checkout),
     )

@@ -358,7 +358,8 @@ class Proposal:
     """An open session's branch, and the number of its pull request once that is recorded.
 
     `own` is false if the session continues a person's pull request. `created` is as in `Thread`. `actor` has
-    started the session.
+    started the session. `pushed_by` is the run of its latest push. `predecessors` are the other open sessions of
+    the same pull request, which have pushed earlier.
     """
 
     session_id: SessionId
@@ -367,6 +368,8 @@ class Proposal:
     own: bool
     created: bool = False
     actor: str | None = None
+    pushed_by: str = ""
+    predecessors: frozenset[SessionId] = frozenset()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -87,6 +87,12 @@ def keeps_own_commit(error_code: str, checkout: Checkout, run_id: str) -> bool:
     return is_in_doubt or error_code in ("publish_conflict", "publish_held")
 
 
+def find_publishing_run(checkout: Checkout) -> str:
+    """Return the ID of the run whose push reached the server last, or an empty text."""
+    pushes = (each.partition(" ") for each in reversed(checkout.pushes))
+    return next((run_id for commit, _, run_id in pushes if commit == checkout.published_commit), "")
+
+
 def pushed_commits(checkout: Checkout) -> list[str]:
     """Return the commits that any run recently began to push."""
     return [each.split()[0] for each in checkout.pushes]

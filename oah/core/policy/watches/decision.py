@@ -93,6 +93,7 @@ def decide(view: ThreadView) -> Action | None:
         _end,
         _close_session,
         _adopt,
+        _follow_successor,
         _track_reopening,
         _dismiss,
         steering.follow_stop,
@@ -162,13 +163,18 @@ def forget(thread: Thread) -> Record:
 
 
 def find_proposal(item: Item, proposals: Sequence[Proposal]) -> Proposal | None:
-    """Return the session that works on a pull request.
+    """Return the session that works on a pull request, and of several the one that has published last.
 
     The branch alone does not identify it, because any reader can open another pull request from that branch.
     """
     if item.ref.is_issue:
         return None
-    return next((each for each in proposals if (each.number, each.branch) == (item.ref.number, item.branch)), None)
+    found = [each for each in proposals if (each.number, each.branch) == (item.ref.number, item.branch)]
+    if len(found) < 2 or any(each.created for each in found):  # The watch must keep its own session, to close it.
+        return next(iter(found), None)
+    latest = max(found, key=lambda each: each.pushed_by)
+    earlier = (each.session_id for each in found if each.pushed_by < latest.pushed_by)
+    return replace(latest, predecessors=frozenset(earlier))
 
 
 def follows_checks(thread: Thread, item: Item) -> bool:
@@ -289,6 +295,16 @@ def _adopt(view: ThreadView) -> Action | None:
             reviewer=read_requester(proposal.actor) if proposal.own and thread.session_id is None else None,
         )
     )
+
+
+def _follow_successor(view: ThreadView) -> Action | None:
+    """Give a pull request to the session that has published to it after the followed one. It knows the newer work."""
+    thread, proposal = view.thread, view.proposal
+    if proposal is None or thread.session_id not in proposal.predecessors:
+        return None
+    if not thread.is_live or thread.created or thread.run_id is not None:
+        return None
+    return Record(replace(thread, session_id=proposal.session_id, unfinished=None))
 
 
 def _dismiss(view: ThreadView) -> Action | None:

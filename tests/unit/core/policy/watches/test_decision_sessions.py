@@ -446,3 +446,27 @@ def test_thread_retires_once_nothing_can_change_its_status(state, retires):
 
 def test_deleted_item_keeps_only_its_handled_events():
     assert forget(Thread(ref=ISSUE, **LIVE, **LASTING)) == Record(Thread(ref=ISSUE, version=4, handled=("old",)))
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "thread", "follower"),
+    [
+        ({}, {}, {}, "new"),
+        ({"pushed_by": "run_3"}, {}, {}, "s"),
+        ({"pushed_by": ""}, {"pushed_by": ""}, {}, "s"),
+        ({}, {"number": 3}, {}, "s"),
+        ({"created": True}, {}, {"created": True}, "s"),
+        ({}, {}, {"run_id": "r"}, "s"),
+        ({}, {}, {"session_id": "unpublished"}, "unpublished"),
+    ],
+)
+def test_session_that_published_last_follows_the_pull_request(first, second, thread, follower):
+    session = finished(RunStatus.RUNNING) if "run_id" in thread else IDLE
+    state = view(PULL, thread=LIVE | {"session_id": "s", "created": False} | thread, session=session)
+    own = replace(PROPOSAL, created=False, branch=state.item.branch)
+    proposals = [
+        replace(own, **{"session_id": "s", "pushed_by": "run_1"} | first),
+        replace(own, **{"pushed_by": "run_2"} | second),
+    ]
+    action = decide(replace(state, proposal=find_proposal(state.item, proposals)))
+    assert (action or state).thread.session_id == follower
