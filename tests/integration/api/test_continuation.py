@@ -5,7 +5,9 @@ from datetime import timedelta
 import pytest
 
 from oah.core.policy.access.admission import AdmissionRules
+from oah.core.policy.changes.tasks import EXPIRED, note_expiry
 from oah.errors import Conflict, InvalidRequest, NotFound
+from oah.services.changes.table import read_sessions
 from oah.services.runs import sessions
 
 
@@ -31,6 +33,15 @@ def test_session_is_not_reopened_once_its_home_may_be_deleted(apis):
         sessions.reopen(apis.store, stored, home_retention=timedelta(seconds=-60), by="test")
     assert caught.value.code == "session_expired"
     assert sessions.reopen(apis.store, stored, home_retention=timedelta(days=1), by="test").state == "open"
+
+
+def test_list_marks_the_sessions_that_cannot_be_continued(apis):
+    client = apis.client()
+    session = client.close_session(client.create_session("shell")["id"])["id"]
+    task = read_sessions(apis.store.tasks, [session])[session]
+    week, closed_at = timedelta(days=7), task.work.session.closed_at
+    cases = ((week, closed_at + week), (week, closed_at + week / 2), (None, closed_at + week))
+    assert [note_expiry(task, *each).note for each in cases] == [EXPIRED, None, None]
 
 
 def test_options_change_only_between_runs(apis):

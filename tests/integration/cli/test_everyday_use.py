@@ -262,3 +262,15 @@ def test_probe_uses_a_reserved_pool_without_workspace_defaults() -> None:
         call("pool", "reserve", "default", "--clear")
     [finding] = [each for each in json.loads(result.stdout)["findings"] if each["check"] == "probe"]
     assert finding["level"] == "ok", finding
+
+
+def test_one_command_prints_the_whole_conversation(system: Fleet) -> None:
+    session = new_session()
+    prompts = ["echo first", f"echo second #{' long' * 400}"]
+    for prompt in prompts:
+        system.client.wait(system.client.submit(session, prompt)["id"], timeout=60)
+    shown = output("session", "show", session, "--conversation").splitlines()
+    lines = [line for line in shown if line and not line.startswith("--- run_")]
+    assert lines == [f"> {prompts[0]}", "first", f"> {prompts[1]}", "second"]
+    turns = json.loads(output("session", "show", session, "--conversation", "--json"))["items"]
+    assert [each["input"] for each in turns] == prompts

@@ -80,6 +80,15 @@ def test_wrong_key_fails_with_the_providers_message(laptop):
     assert "Incorrect API key provided" in done.stderr
 
 
+@pytest.mark.parametrize("agent", ["codex-direct"])
+def test_project_keeps_its_agent_beside_another_program_and_key(laptop, model, agent):
+    laptop.env["PATH"] = f"{install('claude-code')}:{laptop.env['PATH']}"
+    laptop.env |= {"ANTHROPIC_API_KEY": "dummy-exported-key", "ANTHROPIC_BASE_URL": model.url}
+    assert "several agents are installed" in laptop.exec("hello", code=2).stderr
+    laptop.exec("--agent", agent, "hello")
+    assert f"using the agent {agent}, which this project used last\n" in laptop.exec("hello").stderr
+
+
 LOGINS = [
     ("claude-code-direct", None),
     ("claude-code-acp", None),

@@ -25,6 +25,7 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.providers.usage import sum_usage
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.options import APPROVALS_WITHDRAWN
+from oah.core.policy.changes.tasks import note_expiry
 from oah.core.policy.sessions.history import is_rewound
 from oah.core.specs.session import SessionKey
 from oah.ports.store.types import KeyOutcome, SessionOverview
@@ -174,6 +175,8 @@ def list_sessions(
         limit=limit,
     )
     rows = read_sessions(store.tasks, [each.id for each in found.items]) if tasks else {}
+    now = api_state.context.clock.now()
+    rows = {name: note_expiry(each, api_state.context.home_retention, now) for name, each in rows.items()}
     items = (
         {**item, "task": task_document(rows[session.id])} if session.id in rows else item
         for session, item in zip(found.items, _describe_all(api_state, found.items), strict=True)

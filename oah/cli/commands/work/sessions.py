@@ -14,6 +14,7 @@ from oah.cli.commands.work.diffs import publish, session_diff
 from oah.cli.commands.work.erase import erase
 from oah.cli.commands.work.files import discard_uploads, download, files, upload
 from oah.cli.commands.work.session_messages import messages, send, wake
+from oah.cli.display.conversation import print_conversation
 from oah.cli.display.output import (
     Column,
     emit_json,
@@ -175,11 +176,15 @@ def list_(connection: Connection, /, *, limit: int, as_json: bool, **options: An
 
 @session.command()
 @click.argument("session_id", metavar="SESSION")
+@click.option("--conversation", is_flag=True, help="Print all its prompts and replies instead, oldest first.")
 @json_option
 @pass_connection
-def show(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
+def show(connection: Connection, /, session_id: str, *, conversation: bool, as_json: bool) -> None:
     """Show a session."""
     found = connection.client.session(session_id)
+    if conversation:
+        print_conversation(connection.client, found["id"], as_json=as_json)
+        return
     level = {"permissions": "own"} if found.get("own_permissions") and not as_json else {}
     print_item({**found, **level}, as_json=as_json, skip=("own_permissions",))
 

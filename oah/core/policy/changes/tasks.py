@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from datetime import datetime, timedelta
 
 from oah.core.model.changes.change import Member, read_mark
 from oah.core.model.changes.task import APPLIED, CheckCounts, PullRequestRecord, RunBrief, Task, TaskState, Work
@@ -15,6 +16,7 @@ from oah.core.model.watches.forge import Check
 
 SCHEDULE_WAITS = "the schedule waits until the preview is published"
 _REPAIRS_WAIT = "repairs wait until the preview is published"
+EXPIRED = "expired, so it cannot be continued"
 _MAX_NOTE_CHARACTERS = 500
 _UNSUCCESSFUL = {
     RunStatus.FAILED: TaskState.FAILED,
@@ -47,6 +49,14 @@ def describe_task(
         task = replace(task, run=work.active or work.last, captured=work if work.captured else task.captured)
     task = replace(task, state=_find_activity(task) or _find_ending(task) or _find_result(task))
     return replace(task, note=_write_note(task))
+
+
+def note_expiry(task: Task, home_retention: timedelta | None, now: datetime) -> Task:
+    """Say in a task's note if its session was closed so long ago that it cannot be reopened."""
+    closed_at = task.work.session.closed_at if task.work else None
+    if closed_at is None or home_retention is None or now < closed_at + home_retention:
+        return task
+    return replace(task, note="; ".join(filter(None, (EXPIRED, task.note))))
 
 
 def is_open(work: Work | None) -> bool:

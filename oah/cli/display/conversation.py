@@ -1,0 +1,49 @@
+"""Print a session's prompts and replies in order."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+
+from oah.cli.display.output import emit_json, write_text
+from oah.cli.errors import print_warning
+from oah.errors import NotFound
+
+if TYPE_CHECKING:
+    from oah.client import Client
+    from oah.core import documents
+
+
+def print_conversation(client: Client, session_id: str, *, as_json: bool) -> None:
+    """Print each run's whole input and reply, oldest first. Runs that a rollback has discarded are marked."""
+    turns = [_read_turn(client, run) for run in reversed(client.runs(session=session_id))]
+    if as_json:
+        emit_json({"items": turns})
+        return
+    if not turns:
+        click.echo("the session has no runs, or retention has deleted them", err=True)
+    for turn in turns:
+        status = f"{turn['status']}, rolled back" if turn["voided"] else turn["status"]
+        click.secho(f"--- {turn['run_id']} at {turn['created_at']} ({status})", bold=True)
+        prompt = "".join(f"> {line}\n" for line in str(turn["input"]).splitlines())
+        reply = str(turn["output"] or "").rstrip()
+        write_text(f"{prompt}\n" + f"{reply}\n\n" * bool(reply))
+
+
+def _read_turn(client: Client, run: documents.ListedRun) -> dict[str, object]:
+    result = client.result(run["id"])
+    output = result["output"]
+    if output is not None and not result["output_complete"]:
+        try:
+            output = client.output(run["id"])
+        except NotFound as error:
+            print_warning(f"the reply of run {run['id']} is incomplete: {error.message}")
+    return {
+        "run_id": run["id"],
+        "created_at": run["created_at"],
+        "status": run["status"],
+        "voided": run["voided"],
+        "input": client.run(run["id"])["input"] if run["input_truncated"] else run["input"],
+        "output": output,
+    }
