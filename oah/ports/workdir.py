@@ -63,6 +63,10 @@ class Baseline(Protocol):
         """Return the branch that the run left checked out, or None for a detached HEAD."""
         ...
 
+    def restore_stashes(self) -> list[str]:
+        """Put back the user's stashes that a run in a worktree has popped, and return warnings about removed ones."""
+        ...
+
     def discard(self) -> None:
         """Free the baseline's disk space when no further attempt needs it."""
         ...

@@ -59,15 +59,21 @@ def diff_document(diff: DiffSummary | None) -> documents.DiffSummary | None:
         document["base"] = diff.base
     if diff.head is not None:
         document["head"] = diff.head
+    if diff.branches is not None:
+        document["branches"] = diff.branches
     if diff.id is not None:
         document["id"] = diff.id
     if diff.history_only:
         document["history_only"] = list(diff.history_only)
-    if diff.unapplied is not None and diff.unapplied.base is not None:
-        document["unapplied_base"] = diff.unapplied.base
-    if diff.unapplied is not None and diff.unapplied.since_run is not None:
-        document["unapplied_since"] = diff.unapplied.since_run
+    _add_unapplied(document, diff.unapplied or DiffSummary())
     return document
+
+
+def _add_unapplied(document: documents.DiffSummary, unapplied: DiffSummary) -> None:
+    if unapplied.base is not None:
+        document["unapplied_base"] = unapplied.base
+    if unapplied.since_run is not None:
+        document["unapplied_since"] = unapplied.since_run
 
 
 def checkout_document(checkout: Checkout) -> documents.Checkout:

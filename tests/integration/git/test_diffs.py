@@ -30,7 +30,9 @@ def tracker(root: Path, **options) -> GitChanges:
 def begin(changes: GitChanges, cwd: Path, *, attempt: int = 1, continues: bool = False, own: bool = False):
     run = SimpleNamespace(id="run_1", session_id="ses_1", attempt=attempt)
     place = SimpleNamespace(cwd=str(cwd), home=str(changes.work.with_name("home")))
-    return changes.begin(SimpleNamespace(cwd=None if own else str(cwd), options={}), run, place, continues=continues)
+    return changes.begin(
+        SimpleNamespace(cwd=None if own else str(cwd), options={}, worktree=None), run, place, continues=continues
+    )
 
 
 def contents(root: Path) -> dict:

@@ -125,7 +125,9 @@ def test_runs_changes_are_undone_and_brought_back_unless_their_lines_were_edited
     connection = connect({}, patch)
     connection.client.diff.return_value = patch
     summary = {"warning": None, "since_attempt": 1}
-    connection.client.run.return_value = {"id": "run_1", "session_id": "ses_1", "diff": summary}
+    connection.client.run.return_value = {"id": "run_1", "session_id": "ses_1", "diff": summary, "started_at": "2030"}
+    connection.client.session.return_value = {"cwd": str(repo)}
+    connection.client.runs.return_value = []
     git(repo, "apply", stdin=patch)
     status = git(repo, "status", "--short")
     assert CliRunner().invoke(diffs.diff, ["run_1", "--undo"], obj=connection).exit_code == 0

@@ -34,8 +34,11 @@ class WorktreeSession:
     def work(self, action):
         """Run one turn. `action` is a script or a function."""
         run = SimpleNamespace(id=f"run_{next(self._numbers)}", session_id="ses_1", attempt=1)
-        baseline = self._changes.begin(session_value("ses_1"), run, self.agent.place, continues=False)
+        baseline = self._changes.begin(
+            session_value("ses_1", worktree=self.user.cwd), run, self.agent.place, continues=False
+        )
         _ = action() if callable(action) else self.agent.shell(action)
+        self.warnings = baseline.restore_stashes()
         self.summary = baseline.session_diff()
         assert self.summary.error is None, self.summary.error
 

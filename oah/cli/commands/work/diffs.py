@@ -38,18 +38,31 @@ unapplied_option = click.option(
 
 @click.command()
 @click.argument("run_id", metavar="[RUN]", required=False)
+@click.argument("paths", metavar="[PATH]...", nargs=-1)
 @_stat_option
 @click.option("--undo", is_flag=True, help="Take the changes out of the current checkout instead of printing them.")
+@click.option("--yes", "-y", is_flag=True, help="Undo without asking in a terminal.")
 @pass_connection
-def diff(connection: Connection, /, run_id: str | None, *, stat: bool, undo: bool) -> None:
+def diff(
+    connection: Connection, /, run_id: str | None, paths: tuple[str, ...], *, stat: bool, undo: bool, yes: bool
+) -> None:
     """Print a run's changes as a patch.
 
-    RUN defaults to the last run in this directory or on its private server.
+    RUN defaults to the last run in this directory or on its private server. The patch has everything that changed in
+    the run's directory meanwhile, also your own edits.
 
     Apply it at the top of a repository with: oah run diff RUN | git apply
+
+    --undo takes out all changes, or those below each PATH. In a terminal, it asks first. It refuses if the branch has
+    changed. `oah session apply --undo` brings the changes back.
     """
     if stat and undo:
         raise click.UsageError("--stat and --undo cannot be combined")
+    if undo:
+        _revert(connection, run_id, paths, is_confirmed=yes)
+        return
+    if paths or yes:
+        raise click.UsageError("PATH and --yes need --undo")
     run_id = _find_last_run(connection) if run_id is None else run_id
     patch = connection.client.diff(run_id)
     run = connection.client.run(run_id)
@@ -59,22 +72,28 @@ def diff(connection: Connection, /, run_id: str | None, *, stat: bool, undo: boo
         list_files(split_patch(patch), err=True)  # Scripts read the total from standard output.
     if stat or not patch or summary["warning"] or summary["since_attempt"] > 1:
         click.echo(describe_diff(summary), err=not stat)
-    if undo and patch:
-        _revert(run, patch)
-    elif not stat:
+    if not stat:
         print_patch(patch)
 
 
-def _revert(run: documents.Run, patch: bytes) -> None:
-    from oah.cli.display.applied import AppliedSession, report_outcome
-    from oah.cli.repositories.local_checkout import open_checkout
+def _revert(connection: Connection, run_id: str | None, paths: Sequence[str], *, is_confirmed: bool) -> None:
+    from oah.cli.commands.start.private_server import is_in_scripted_terminal, leads_terminal
+    from oah.cli.repositories.run_undo import RunUndo
 
-    with open_checkout(Path.cwd()) as checkout:
-        if checkout.recovery:
-            print_warning(format_cell(checkout.recovery))
-        outcome = checkout.revert(run["id"], patch)
-    report_outcome(outcome, AppliedSession(name=show_id(run["session_id"])))
-    click.echo("to bring these changes back, run: oah session apply --undo", err=True)
+    if run_id is not None and not run_id.startswith("run_") and ({".", "/"} & set(run_id) or Path(run_id).exists()):
+        paths = (run_id, *paths)
+        run_id = None
+    undo = RunUndo(connection)
+    run_id = run_id or undo.find_last_run()
+    patch = connection.client.diff(run_id)
+    run = connection.client.run(run_id)
+    summary = run["diff"]
+    assert summary is not None
+    if not patch or summary["warning"] or summary["since_attempt"] > 1:
+        click.echo(describe_diff(summary), err=True)
+    if patch:
+        is_typed = can_ask() and leads_terminal() and not is_in_scripted_terminal()
+        undo.undo(run, patch, paths, asks=is_typed and not is_confirmed)
 
 
 @click.command("diff")

@@ -23,6 +23,7 @@ class DiffSummary:
         warning: Git's message about files that it could not read, which the patch omits.
         base: In a session diff, the commit from which the patch starts. For a lead's child, it is the lead's tree.
         head: In a session diff that starts from a commit, the session's own latest commit.
+        branches: In a run's diff, the branches before and after the run. None stands for a detached HEAD.
         unapplied: In the session diff of a child that has got newer files from its lead, its change since those files.
         since_run: In such a change, the run at which the child got those files in place of other ones.
         id: In the diff of a session with a repository, the name by which a publication can require it.
@@ -41,6 +42,7 @@ class DiffSummary:
     contains_secret: bool = False
     base: str | None = None
     head: str | None = None
+    branches: list[str | None] | None = None
     unapplied: DiffSummary | None = None
     since_run: str | None = None
     id: str | None = None
