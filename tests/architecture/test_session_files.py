@@ -88,7 +88,8 @@ HOME_EXCEPTIONS = {
 
 GIT_EXCEPTIONS = {
     "These use the worker's own caches, scripts and temporary files, which no agent can write.": """
-        cache.py child_checkout.py command.py secret_scan.py signing.py touched_files.py transport.py tree_reader.py
+        cache.py child_checkout.py clone/signing.py command.py secret_scan.py touched_files.py transport.py
+        tree_reader.py
     """,
     "These build a directory before it is given to a session, or move it into place while no process of it runs.": """
         checkouts.py remote.py spare_checkouts.py
@@ -96,7 +97,8 @@ GIT_EXCEPTIONS = {
     "These keep records beside a session's directory, and only test whether paths inside it exist.": """
         diffs.py mirrors.py staging.py
     """,
-    "This tests whether paths exist, and sets the timestamp of a new checkout's index.": "clone.py",
+    "These test whether paths exist, and set the timestamp of a new checkout's index.": "clone/files.py clone/setup.py",
+    "This reads the system's git configuration, which no agent can write.": "filter_environment.py",
     "This also reads a snapshot's git state, which is unpacked while no process of its session runs.": "worktree.py",
     "This reads the configuration of the worker's user, outside any repository.": "user_config.py",
     "This repairs links for a user's own command, while no process of the session runs.": "worktree_links.py",
