@@ -141,6 +141,18 @@ def test_key_can_name_the_person_for_whom_it_acts(apis):
         ann.keys()
 
 
+def test_answer_names_the_person_for_whom_the_key_acts(api):
+    runner = api.client("runner")
+    run = runner.submit(session := runner.create_session("shell"), "one")
+    question = {"name": "ask", "kind": "question", "text": "Which?", "choices": [], "free": True}
+    api.store.questions.record_questions(
+        [NewQuestion(api.fence(api.start(session["id"])), "key", "question", question)]
+    )
+    runner.acting_for("bo").send_input(run, "This one.")
+    answer = api.store.questions.get_open_question(RunCaller(run["id"])).data["answer"]
+    assert answer["by"] == f"{actor_of(api, 'runner')}:bo"
+
+
 def test_async_client_can_name_a_person(api):
     async def identify():
         async with AsyncClient(api.url, api.secrets["runner"]) as client:
