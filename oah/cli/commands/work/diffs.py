@@ -13,6 +13,7 @@ from oah.cli.display.output import emit_json, format_cell, json_option
 from oah.cli.display.patch_output import format_patch, list_files, print_patch
 from oah.cli.display.waiting import report_waiting
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
+from oah.cli.repositories.read_diffs import find_read_diff, forget_diff, note_reading
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
 from oah.cli.tasks.task_choice import can_ask, choose_session, name_session, show_id
@@ -77,7 +78,6 @@ def diff(
 
 
 def _revert(connection: Connection, run_id: str | None, paths: Sequence[str], *, is_confirmed: bool) -> None:
-    from oah.cli.commands.start.private_server import is_in_scripted_terminal, leads_terminal
     from oah.cli.repositories.run_undo import RunUndo
 
     if run_id is not None and not run_id.startswith("run_") and ({".", "/"} & set(run_id) or Path(run_id).exists()):
@@ -92,8 +92,7 @@ def _revert(connection: Connection, run_id: str | None, paths: Sequence[str], *,
     if not patch or summary["warning"] or summary["since_attempt"] > 1:
         click.echo(describe_diff(summary), err=True)
     if patch:
-        is_typed = can_ask() and leads_terminal() and not is_in_scripted_terminal()
-        undo.undo(run, patch, paths, asks=is_typed and not is_confirmed)
+        undo.undo(run, patch, paths, asks=_is_typed() and not is_confirmed)
 
 
 @click.command("diff")
@@ -109,8 +108,9 @@ def session_diff(connection: Connection, /, session_id: str | None, *, stat: boo
     from oah.cli.repositories.session_change import list_recent_runs, read_local_patch
 
     session_id = choose_worktree_session(connection, session_id)
+    runs = list_recent_runs(connection.client, session_id)  # If a run ends before the patch is read, `publish` refuses.
     patch = connection.client.session_diff(session_id, unapplied=unapplied)
-    runs = list_recent_runs(connection.client, session_id)
+    note_reading(runs)
     if (local := None if unapplied else read_local_patch(connection.client.session(session_id), runs, patch)) is None:
         warn_of_gaps(runs, patch, unapplied=unapplied)
     else:
@@ -179,15 +179,26 @@ def get_last_run_id(session: documents.Session) -> str:
 @click.option("--title", help="Subject of the commit and title of the pull request.")
 @click.option("--body", help="Description of the pull request.")
 @click.option("--draft/--ready", default=None, help="Mark the pull request as a draft, or as ready for review.")
+@click.option("--require-diff", metavar="ID", help="Refuse any other diff than the session's diff with this ID.")
+@click.option("--any-diff", is_flag=True, help="Publish even if the diff is not the one that you last read.")
 @json_option
 @needs(Need.SESSION_WORKER)
 @pass_connection
-def publish(connection: Connection, /, session_id: str, *, as_json: bool, **options: Any) -> None:
-    """Commit a session's changes and push its branch."""
+def publish(connection: Connection, /, session_id: str, *, as_json: bool, any_diff: bool, **options: Any) -> None:
+    """Commit a session's changes and push its branch.
+
+    In a terminal, this refuses a diff that has changed since you read it with `oah session diff`.
+    """
     client = connection.client
+    if any_diff and options["require_diff"]:
+        raise click.UsageError("--any-diff and --require-diff cannot be combined")
+    if not (any_diff or options["require_diff"]) and _is_typed():
+        options["require_diff"] = find_read_diff(client.session(session_id)["id"])
     run_id = client.publish(session_id, **options)["id"]
     with report_waiting(client, run_id, queued_only=True):
         run = client.wait(run_id)
+    if run["status"] == "completed":
+        forget_diff(run["session_id"])
     if as_json:
         emit_json(run)
     else:
@@ -197,6 +208,13 @@ def publish(connection: Connection, /, session_id: str, *, as_json: bool, **opti
         reason = f": {run['error']['code']}: {run['error']['message']}" if run["error"] else ""
         print_error(f"run {run_id} {run['status']}{reason}")
         click.get_current_context().exit(Exit.FAILED)
+
+
+def _is_typed() -> bool:
+    """Return whether a person has typed this command, and not a script that runs in their terminal."""
+    from oah.cli.commands.start.private_server import is_in_scripted_terminal, leads_terminal
+
+    return can_ask() and leads_terminal() and not is_in_scripted_terminal()
 
 
 def print_preview(patch: str) -> None:

@@ -1,0 +1,42 @@
+"""`oah session publish` in a terminal pushes only the diff that `oah session diff` has shown."""
+
+import pytest
+from click.testing import CliRunner
+
+from oah.cli.commands.work import diffs
+from oah.cli.main import oah
+
+pytestmark = pytest.mark.expensive
+
+
+@pytest.fixture
+def call(site, monkeypatch, tmp_path):
+    """Read a diff, and let another run end."""
+
+    def call(*words, in_terminal=True):
+        monkeypatch.setattr(diffs, "_is_typed", lambda: in_terminal)
+        env = site.command_env | {"XDG_STATE_HOME": str(tmp_path / "state")}
+        return CliRunner().invoke(oah, ["session", words[0], site.session, *words[1:]], env=env)
+
+    site.open_session(repository=site.repository())
+    site.agent.will("echo >> app", "echo x > a; git add a; git commit -qm A; git rm -q a")
+    site.run()
+    assert call("diff").exit_code == 0
+    site.run()
+    return call
+
+
+def test_terminal_refuses_a_diff_until_it_has_been_read(site, call):
+    refused = call("publish", "--title", "Mine")
+    assert (refused.exit_code, "publish_changed" in refused.stderr, site.server.head()) == (1, True, None)
+    assert "only unpushed commits contain: a" in call("diff").stderr
+    assert call("publish", "--title", "Mine").exit_code == 0
+    site.agent.will("echo b > b")
+    site.run()
+    assert (call("publish", "--title", "Mine").exit_code, site.server.changes()) == (0, {"app", "b"})
+
+
+@pytest.mark.parametrize(("options", "in_terminal"), [((), False), (("--any-diff",), True)])
+def test_script_and_any_diff_publish_the_current_files(site, call, options, in_terminal):
+    assert call("publish", "--title", "Mine", *options, in_terminal=in_terminal).exit_code == 0
+    assert site.server.changes() == {"app"}
