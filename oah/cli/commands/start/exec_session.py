@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.commands.start.private_server import is_in_scripted_terminal, leads_terminal
 from oah.cli.display.output import format_cell
+from oah.cli.display.terminal import is_in_scripted_terminal, leads_terminal
 from oah.cli.errors import print_warning
 from oah.cli.parsing.arguments import omit_unset
 from oah.cli.server_access.connection import is_inside_run

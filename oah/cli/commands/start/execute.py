@@ -18,13 +18,13 @@ from oah.cli.commands.start.exec_options import ATTACH_OPTION, PERMISSIONS_OPTIO
 from oah.cli.commands.start.exec_prompt import ExecPrompt
 from oah.cli.commands.start.exec_session import find_session, open_session
 from oah.cli.commands.start.lead_follower import LeadFollower
-from oah.cli.commands.start.private_server import is_in_scripted_terminal, leads_terminal
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.server_choice import choose_server
 from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.commands.work.diffs import describe_diff, print_preview, print_repository_results
 from oah.cli.commands.work.usage import describe_usage
 from oah.cli.display.output import emit_json, json_option, write_text
+from oah.cli.display.terminal import is_in_scripted_terminal, leads_terminal
 from oah.cli.display.unsaved_files import warn_about_unsaved_files
 from oah.cli.display.waiting import report_waiting
 from oah.cli.errors import Exit, print_error, print_file_warnings, print_run_warnings, print_start_files, print_warning

@@ -7,7 +7,6 @@ with the last of them, unless one has asked it to stay for the next prompt, as a
 from __future__ import annotations
 
 import os
-import re
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -20,6 +19,7 @@ import click
 
 from oah.cli.data.placement import find_private_data_dir, open_private_data
 from oah.cli.display.notices import print_once
+from oah.cli.display.terminal import is_in_scripted_terminal, leads_terminal
 from oah.cli.errors import print_warning
 from oah.cli.server_access.connection import Connection, load_settings, read_admin_key
 from oah.cli.server_access.needs import Need, read_needs
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
 
 _MAX_RESTARTS = 3
 _WATCH_SECONDS = 0.5
-_INTERPRETER = re.compile(r"(python|pypy|node|nodejs|bun|deno|ruby|perl|php|expect|tclsh)[\d.]*t?")
 
 
 def finds_server(connection: Connection) -> bool:
@@ -118,25 +117,6 @@ def _is_running() -> bool:
     if link is not None:
         link.close()
     return link is not None
-
-
-def leads_terminal() -> bool:
-    """Return whether a person typed this command: it leads its terminal's foreground process group, outside CI."""
-    with suppress(OSError), open("/dev/tty", "rb", buffering=0) as terminal:
-        return os.tcgetpgrp(terminal.fileno()) == os.getpid() and not os.environ.get("CI")
-    return False
-
-
-def is_in_scripted_terminal() -> bool:
-    """Return whether a script has opened a terminal for this command, as pexpect and node-pty do.
-
-    The command then leads its session. So does one that a person starts with `ssh -t`, `docker exec -it` or tmux, so
-    the parent's program decides.
-    """
-    with suppress(OSError):
-        parent = Path(f"/proc/{os.getppid()}/exe").readlink().name
-        return os.getsid(0) == os.getpid() and _INTERPRETER.fullmatch(parent) is not None
-    return False
 
 
 def may_preload() -> bool:

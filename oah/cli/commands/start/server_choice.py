@@ -11,9 +11,9 @@ from oah.cli.commands.start.private_server import (
     PrivateHost,
     finds_server,
     has_private_data,
-    leads_terminal,
     may_preload,
 )
+from oah.cli.display.terminal import leads_terminal
 from oah.cli.server_access.connection import Connection, is_inside_run
 from oah.cli.supervisor.private_launch import ServerProcess
 from oah.runtime.credentials import credentials_path

@@ -11,6 +11,7 @@ import click
 
 from oah.cli.display.output import emit_json, format_cell, json_option
 from oah.cli.display.patch_output import format_patch, list_files, print_patch
+from oah.cli.display.terminal import is_in_scripted_terminal, leads_terminal
 from oah.cli.display.waiting import report_waiting
 from oah.cli.errors import Exit, print_error, print_run_warnings, print_warning
 from oah.cli.repositories.read_diffs import find_read_diff, forget_diff, note_reading
@@ -78,7 +79,7 @@ def diff(
 
 
 def _revert(connection: Connection, run_id: str | None, paths: Sequence[str], *, is_confirmed: bool) -> None:
-    from oah.cli.repositories.run_undo import RunUndo
+    from oah.cli.commands.work.run_undo import RunUndo
 
     if run_id is not None and not run_id.startswith("run_") and ({".", "/"} & set(run_id) or Path(run_id).exists()):
         paths = (run_id, *paths)
@@ -212,8 +213,6 @@ def publish(connection: Connection, /, session_id: str, *, as_json: bool, any_di
 
 def _is_typed() -> bool:
     """Return whether a person has typed this command, and not a script that runs in their terminal."""
-    from oah.cli.commands.start.private_server import is_in_scripted_terminal, leads_terminal
-
     return can_ask() and leads_terminal() and not is_in_scripted_terminal()
 
 
