@@ -554,7 +554,8 @@ def test_runs_that_breakers_hold_complete_after_a_rollback(release, short_tmp):
         fleet.restart("controller")
         fleet.restart("worker-1")
         assert {fleet.client.wait(run, timeout=300)["status"] for run in held} == {"completed"}
-        eventually(lambda: not database.query("SELECT id FROM breakers"), description="the breakers to close")
+        still_open = "SELECT id FROM breakers WHERE next_trial_at IS NOT NULL"  # From 0.10.0 on, a closed one stays.
+        eventually(lambda: not database.query(still_open), description="the breakers to close")
 
 
 @pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
