@@ -52,4 +52,3 @@ for target, left in (({"session_id": rewound["id"]}, [first["session_id"]]), ({"
         found := [each["id"] for each in client.sessions() if each["id"] in (first["session_id"], rewound["id"])]
     ) != left:
         assert time.monotonic() < deadline, found
-        time.sleep(0.2)
