@@ -49,6 +49,7 @@ _LOCATIONS = {
     "schedule": "commands.work.schedules:schedule",
     "secret": "commands.admin.secrets:secret",
     "session": "commands.work.sessions:session",
+    "slack": "commands.messaging.slack:slack",
     "top": "commands.start.top:top",
     "up": "commands.start.up:up",
     "usage": "commands.work.usage:usage",

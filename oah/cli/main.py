@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 COMMAND_GROUPS = {
     "Get started": "exec session run console top secret repo up down doctor",
     "Set up and track work": "agent apply change data login logout schedule usage",
-    "Messages and events": "mailbox message webhook bus gateway",
+    "Messages and events": "mailbox message webhook slack bus gateway",
     "Handle failures": "requeue recovery quarantine dead-letter job",
     "Operate the fleet": "worker pool rollout queue pause resume pauses cap",
     "Administer": "workspace key audit config db blobs api controller",

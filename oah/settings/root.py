@@ -35,6 +35,7 @@ from oah.settings.policies import (
 from oah.settings.prices import PriceSettings
 from oah.settings.processes import ControllerSettings, GatewaySettings, JobsSettings, WorkerSettings
 from oah.settings.section import AbsolutePath, Section
+from oah.settings.slack import SlackSettings
 from oah.settings.sources import read_sources
 from oah.settings.tracing import TracingSettings
 
@@ -167,6 +168,7 @@ class Settings(BaseSettings, Section):
     schedules: ScheduleSettings = ScheduleSettings()
     watch: WatchSettings = WatchSettings()
     oidc: OidcSettings = OidcSettings()
+    slack: SlackSettings = SlackSettings()
     bus: BusSettings = BusSettings()
     tracing: TracingSettings = TracingSettings()
     gateway: GatewaySettings = GatewaySettings()

@@ -65,7 +65,7 @@ def test_every_process_that_is_started_is_a_console_script() -> None:
 
 def test_systemd_units_use_mixed_kill_mode_and_allow_drain() -> None:
     units = files(".service", under=DEPLOY / "systemd")
-    assert len(units) == 6
+    assert len(units) == 7
     for unit in units:
         text = unit.read_text()
         assert "\nKillMode=mixed\n" in text, name(unit)

@@ -225,6 +225,15 @@ class TestPods:
         assert bus.url.get_secret_value() == "nats://nats:4222"
         assert "oah-relay" in by_name(documents, "Service").keys() & by_name(documents, "NetworkPolicy").keys()
 
+    def test_slack_bridge_is_one_pod_without_the_stores_passwords(self) -> None:
+        documents = render({**GIVEN, "slack": {"enabled": True, "secret": "slack", "args": ["--channel", "C1=shop"]}})
+        spec = by_name(documents, "Deployment")["oah-slack"]["spec"]
+        (container,) = spec["template"]["spec"]["containers"]
+        assert (spec["replicas"], spec["strategy"]) == (1, {"type": "Recreate"})
+        assert container["args"] == ["oah", "slack", "run", "--channel", "C1=shop"]
+        assert container["envFrom"] == [{"configMapRef": {"name": "oah"}}, {"secretRef": {"name": "slack"}}]
+        assert container["env"] == [{"name": "OAH_API_URL", "value": "http://oah-api:8787"}]
+
     def test_listen_ports_match_container_ports(self, rendered: dict[str, list[Document]]) -> None:
         documents = rendered["chart production"]
         for _, _, container in containers(documents):

@@ -12,7 +12,7 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import product
 from pathlib import Path
@@ -24,13 +24,15 @@ import pytest
 from oah.client import Client
 from tests.support.cluster.sandbox import PYTHON, SYSTEM
 from tests.support.hosts.network import CLONE_NEWNET, ip
+from tests.support.mocks.mock_slack import CHANNEL, MockSlack
 from tests.support.servers.conda import conda_bin
 from tests.support.servers.servers_redis import valkey_binary
 from tests.support.source import ROOT
 from tests.support.waiting import eventually
 
 GUIDE = (ROOT / "docs/how-to/deploy.md").read_text()
-UNITS = sorted((ROOT / "deploy/systemd").glob("*.service"))
+SLACK_UNIT = ROOT / "deploy/systemd/oah-slack.service"
+UNITS = sorted({*(ROOT / "deploy/systemd").glob("*.service")} - {SLACK_UNIT})
 PROBE_PORTS = {"oah-api": 8787, "oah-controller": 8788, "oah-gateway": 8222, "oah-relay": 8791}
 WORKER_PORT = 8789
 NATS_PORT = 4222
@@ -54,7 +56,7 @@ class Machine:
     def __init__(self, directory, bwrap, settings):
         self._directory = directory
         self._bwrap = bwrap
-        self._files = {"/etc/oah/environment": settings}
+        self.files = {"/etc/oah/environment": settings}
         (directory / "etc").mkdir()
         for name in ("passwd", "group"):
             (directory / "etc" / name).touch()
@@ -75,8 +77,10 @@ class Machine:
         env.update(value.split("=", 1) for name, value in lines if name == "Environment")
         for name, path in lines:
             if name == "EnvironmentFile" and not path.startswith("-"):
-                env.update(self._files[path])
-        env["OAH_DATABASE_URL"] += f"?application_name={unit.stem}"
+                env.update(self.files[path])
+        if "OAH_DATABASE_URL" in env:
+            env["OAH_DATABASE_URL"] += f"?application_name={unit.stem}"
+        command = re.sub(r"\$(\w+)", lambda found: env[found[1]], command or service["ExecStart"])
 
         state = self._directory / service["StateDirectory"]
         state.mkdir(int(service["StateDirectoryMode"], 8), exist_ok=True)
@@ -97,7 +101,7 @@ class Machine:
             args += ["--remount-ro", "/"]
         args += ["setpriv", "--inh-caps=-all", "--init-groups"]
         args += [f"--reuid={service['User']}", f"--regid={service['Group']}"]
-        return {"args": [*args, *shlex.split(command or service["ExecStart"])], "env": env}
+        return {"args": [*args, *shlex.split(command)], "env": env}
 
 
 @pytest.fixture
@@ -165,6 +169,17 @@ def test_every_unit_works_and_uses_tls(bwrap, database, tmp_path):
             socket.create_connection(address).close()
         run = client.submit(client.create_session("shell")["id"], "true")
         assert client.wait(run["id"], timeout=180)["status"] == "completed"
+
+        slack = stack.enter_context(closing(MockSlack()))
+        client.update_workspace("default", defaults={"agent": "shell"})
+        connection = {
+            "OAH_API_URL": "http://127.0.0.1:8787",
+            "OAH_API_KEY": client.create_key("slack", workspace="default")["secret"],
+        }
+        machine.files["/etc/oah/slack"] = slack.env | connection | {"SLACK_OPTIONS": f"--channel {CHANNEL}"}
+        stack.callback(stack.enter_context(subprocess.Popen(**machine.command(SLACK_UNIT))).kill)
+        slack.await_socket()
+        slack.await_posts(slack.mention("true"), "2", within=180)
 
         query = "SELECT application_name, ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE usename = 'oah'"
         seen = set()

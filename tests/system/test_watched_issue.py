@@ -7,7 +7,6 @@ import json
 import os
 import sys
 
-import httpx
 import pytest
 from click.testing import CliRunner
 from playwright.sync_api import expect
@@ -17,6 +16,7 @@ from oah.testing.fleet import Fleet
 from tests.support import eventually
 from tests.support.agents import release_agent
 from tests.support.harnesses.console import DESKTOP, check_accessibility, chromium, install_axe
+from tests.support.harnesses.gitea_writer import Writer
 from tests.support.plugins.warm import warm
 from tests.support.servers.gitea import gitea_server
 
@@ -24,29 +24,6 @@ pytestmark = pytest.mark.timeout(900)
 
 PICTURES = os.environ.get("OAH_TEST_PICTURES")
 CHECK = "printf '%s\\n' ........ '8 passed'"
-
-
-class Ann:
-    """A writer, who is not the token's account."""
-
-    def __init__(self, gitea, repo):
-        form = {"user_name": "ann", "email": "ann@example.test", "password": "test-password", "retype": "test-password"}
-        httpx.post(f"{gitea.url}/user/sign_up", data=form, trust_env=False, timeout=120)
-        path = f"/repos/bot/{repo.name}"
-        gitea.http.put(f"{path}/collaborators/ann", json={"permission": "write"}).raise_for_status()
-        token = {"name": "test", "scopes": ["all"]}
-        created = gitea.http.post("/users/ann/tokens", json=token, auth=("ann", "test-password")).raise_for_status()
-        self.gitea, self.path, self.headers = gitea, path, {"Authorization": f"token {created.json()['sha1']}"}
-
-    def send(self, method, path, /, **body):
-        return self.gitea.http.request(method, f"{self.path}/{path}", json=body or None, headers=self.headers)
-
-    def call(self, method, path, /, **body):
-        return self.send(method, path, **body).raise_for_status().json()
-
-    def read(self, number, text):
-        comments = f"issues/{number}/comments"
-        return wait_for(lambda: [each["body"] for each in self.call("GET", comments) if text in each["body"]], text)[0]
 
 
 def wait_for(condition, description):
@@ -141,7 +118,7 @@ def test_issue_for_a_release_branch_reaches_a_merge(gitea, fleet, tmp_path):
     repo = gitea.create({"README": b"shop\n"})
     repo.git("push", "-q", "origin", "main:release/1.x")
     repo.push_as_person("release/1.x", "legacy.txt", "1\n")
-    ann = Ann(gitea, repo)
+    ann = Writer(gitea, repo)
     options = ("--secret", "GIT", "--check", CHECK, "--watch", "--agent", "coder", "--mentions")
     assert "--create-label" in command(fleet, "repo", "add", "shop", repo.url, *options)
     assert "--create-label" not in command(fleet, "repo", "add", "shop", repo.url, *options, "--create-label")

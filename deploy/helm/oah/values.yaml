@@ -1,4 +1,4 @@
-# `api`, `controller`, `gateway`, `relay` and `worker` all accept resources, nodeSelector, tolerations, affinity,
+# `api`, `controller`, `gateway`, `relay`, `slack` and `worker` all accept resources, nodeSelector, tolerations, affinity,
 # topologySpread, priorityClassName, podAnnotations, podLabels, env, envFrom, initContainers, volumes and volumeMounts.
 # `env` maps a name to a value or to {valueFrom: …}. An init container with `restartPolicy: Always` is a sidecar.
 
@@ -160,6 +160,26 @@ relay:
   pdb: {enabled: true, maxUnavailable: 1}
   resources: {requests: {cpu: 100m, memory: 192Mi}, limits: {memory: 1Gi}}
   topologySpread: true
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  podAnnotations: {}
+  podLabels: {}
+  env: {}
+  envFrom: []
+  initContainers: []
+  volumes: []
+  volumeMounts: []
+
+# The Slack bridge; see docs/how-to/slack.md. It always has one replica.
+slack:
+  enabled: false
+  secret: "" # an existing Secret with OAH_API_KEY, OAH_SLACK__BOT_TOKEN and OAH_SLACK__APP_TOKEN
+  args: [] # the options of `oah slack run`, such as [--channel, C0123=shop]
+  terminationGraceSeconds: 30
+  resources: {requests: {cpu: 50m, memory: 128Mi}, limits: {memory: 512Mi}}
+  topologySpread: false
   nodeSelector: {}
   tolerations: []
   affinity: {}

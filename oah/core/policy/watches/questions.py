@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from oah.core.model.runs.question import DialogKind, Question
+from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.model.watches.forge import Comment, Item
 from oah.core.model.watches.watch import Note, OpenQuestion, Order
 from oah.core.parsing.forge_text import defuse, fence, printable
@@ -103,12 +103,18 @@ def _choose(question: Question, text: str, *, approvals: bool) -> str:
     if not approvals:
         raise _Refused(f"this watch does not accept approvals in comments. {_ELSEWHERE}")
     is_single = question.kind is DialogKind.PERMISSION and choice == question.plain_choice(approve=True)
-    if choice is None or _LASTING.search(choice.words) or not (is_single or question.kind is DialogKind.QUESTION):
+    if choice is None or is_lasting(choice) or not (is_single or question.kind is DialogKind.QUESTION):
         raise _Refused("a comment can approve only a single call.")
     return choice.key
 
 
-def _describe(question: Question) -> str:
+def is_lasting(choice: Choice) -> bool:
+    """Return whether a choice may approve more than one call."""
+    return _LASTING.search(choice.words) is not None
+
+
+def describe_question(question: Question) -> str:
+    """Return a question as plain text, with its edits. Choices are listed unless it is a permission request."""
     choices = () if question.kind is DialogKind.PERMISSION else question.choices
     edits = (line for each in question.edits for line in _describe_edit(each))
     return "\n".join([question.text, *edits, *(f"{each.key}. {each.words}" for each in choices)]).rstrip("\n")
@@ -119,7 +125,7 @@ def _describe_edit(edit: Mapping[str, str]) -> Iterator[str]:
 
 
 def _fits(question: Question) -> bool:
-    text = _describe(question)
+    text = describe_question(question)
     return question.whole and len(text) <= _MAX_CHARACTERS and printable(text) == text
 
 
@@ -128,7 +134,7 @@ def _write(question: Question, *, approvals: bool) -> str:
 
 
 def _quote(question: Question) -> str:
-    return f"The agent asks:\n\n{defuse(fence(printable(_describe(question)[:_MAX_CHARACTERS])))}"
+    return f"The agent asks:\n\n{defuse(fence(printable(describe_question(question)[:_MAX_CHARACTERS])))}"
 
 
 def _explain(question: Question, *, approvals: bool) -> str:

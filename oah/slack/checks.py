@@ -1,0 +1,86 @@
+"""Find a wrong token, scope, channel, key or repository at the start, and name its cure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import cast
+
+from oah.client import Client, documents
+from oah.core.dialogue.config.versions import is_older
+from oah.core.model.runs.question import Choice, DialogKind, Question
+from oah.core.model.slack import App, Thread
+from oah.core.policy.slack import posts
+from oah.errors import Forbidden, InvalidRequest, Unavailable
+from oah.slack.gate import Gate
+from oah.slack.manifest import BOT_SCOPES
+from oah.slack.web_api import SlackApi, SlackRefusal
+
+_FIRST_RELEASE = "0.11.0"
+_BOT_TOKEN_HINT = "set OAH_SLACK__BOT_TOKEN to the Bot User OAuth Token under OAuth & Permissions"
+_SAMPLE_REPLY = "This is a **test** of `oah slack run --check`. It must notify nobody: <!channel>\n\n```\n<!here>\n```"
+
+
+def identify_app(slack: SlackApi) -> App:
+    """Return the app of the bot token. Raises InvalidRequest or Unavailable."""
+    try:
+        app, scopes = slack.identify()
+    except SlackRefusal as refusal:
+        raise InvalidRequest(f"Slack has refused the bot token: {refusal.reason}", hint=_BOT_TOKEN_HINT) from refusal
+    if not app.bot:
+        raise InvalidRequest("the bot token belongs to a person", hint=_BOT_TOKEN_HINT)
+    if missing := [each for each in BOT_SCOPES if each not in scopes]:
+        hint = "update the app from `oah slack manifest`, and install it again"
+        raise InvalidRequest(f"the bot token lacks the scopes {', '.join(missing)}", hint=hint)
+    return app
+
+
+def verify_channels(gate: Gate) -> None:
+    """Raise InvalidRequest unless the bridge can work in each listed channel."""
+    for channel in gate.rules.channels:
+        try:
+            gate.require_channel(channel)
+        except SlackRefusal as refusal:
+            hint = "copy its ID from the end of its details in Slack, and invite the app with /invite"
+            raise InvalidRequest(f"cannot read the channel {channel}: {refusal.reason}", hint=hint) from refusal
+        except Forbidden as refusal:
+            raise InvalidRequest(refusal.message) from refusal
+
+
+def verify_server(oah: Client, repositories: Iterable[str]) -> None:
+    """Raise OahError unless the API, the key and its workspace can serve a mention."""
+    identity = oah.identity()
+    if is_older(version := oah.health()["version"], _FIRST_RELEASE):
+        raise InvalidRequest(f"the API has the release {version}", hint=f"upgrade it to {_FIRST_RELEASE} or later")
+    if identity["actor"].startswith("person:") or not {"read", "run"} <= set(identity["scopes"]):
+        hint = "set OAH_API_KEY to the result of `oah key create --name slack --workspace WORKSPACE`"
+        raise Forbidden("the bridge needs an API key with the scopes read and run", hint=hint)
+    stored = {each["name"] for each in oah.repositories()}
+    if missing := sorted(set(repositories) - stored):
+        hint = f"store it in the key's workspace with `oah repo add {missing[0]} URL`"
+        raise InvalidRequest(f"there is no repository {missing[0]}", hint=hint)
+    workspace = oah.workspace(identity["workspace_id"] or "default")
+    if not workspace["defaults"].get("agent"):
+        hint = f"choose one with `oah workspace defaults {workspace['name']} --agent AGENT`"
+        raise InvalidRequest(f"the workspace {workspace['name']} has no default agent", hint=hint)
+
+
+def try_posts(slack: SlackApi, app: App, channel: str, console: str) -> None:
+    """Start a thread with each kind of post, and read them back. Raises OahError."""
+    fields = {"id": "run_check", "session_id": "ses_check", "status": "completed", "warnings": []}
+    empty = dict.fromkeys(("ended_at", "wait_reason", "parent_run_id", "error", "recovery", "publication"))
+    run = cast("documents.Run", fields | empty)
+    ended = cast("documents.Run", {**run, "ended_at": "1970-01-01T00:00:00Z"})
+    choices = (Choice("1", "Yes"), Choice("2", "No"))
+    text = "This is a test. Its buttons approve nothing."
+    question = Question(name="check", kind=DialogKind.PERMISSION, text=text, choices=choices)
+    first, *replies = samples = [
+        posts.write_start(run, (), console, is_behind_question=False),
+        posts.write_question(run, 1, question, console),
+        posts.write_end(ended, _SAMPLE_REPLY, 0, console),
+    ]
+    thread = Thread(channel, slack.post(channel, None, first, may_shorten=False))
+    for post in replies:
+        slack.post(channel, thread.root, post, may_shorten=False)
+    marks = posts.list_own_marks(slack.read_thread(thread), app)
+    if missing := [each.mark for each in samples if each.mark not in marks]:
+        raise Unavailable(f"Slack has not kept the mark {missing[0]}, so a restart could repeat a post")

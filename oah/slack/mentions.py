@@ -1,0 +1,176 @@
+"""Turn a mention into a run, an answer or a cancel."""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from oah.client import Client, KeyedSession, documents
+from oah.client.arguments import NamedFile
+from oah.core.model.slack import LABEL, App, File, Message, Origin, Thread, read_time
+from oah.core.policy.slack import posts, prompts
+from oah.core.policy.slack.prompts import Quote
+from oah.errors import Conflict, InvalidRequest, OahError, RequestError, Unavailable
+from oah.slack.answers import send_answer
+from oah.slack.gate import Gate
+from oah.slack.web_api import SlackApi
+
+log = logging.getLogger(__name__)
+
+_PATIENCE_SECONDS = 300
+_RETRY_SECONDS = 1.0
+_RECENT_RUNS = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Mention:
+    """A message that addresses the app. `acknowledge` keeps Slack from repeating it."""
+
+    thread: Thread
+    message: Message
+    acknowledge: Callable[[], None]
+
+    def __str__(self) -> str:
+        return f"the mention {self.message.timestamp} of {self.message.user} in {self.thread.channel}"
+
+
+class Mentions:
+    """Handles mentions. Those of one thread must come one at a time. `on_accepted` is called for each new run."""
+
+    def __init__(
+        self,
+        slack: SlackApi,
+        gate: Gate,
+        app: App,
+        *,
+        max_cost_usd: float | None,
+        stopping: threading.Event,
+        on_accepted: Callable[[], None],
+    ) -> None:
+        self._slack = slack
+        self._gate = gate
+        self._app = app
+        self._max_cost_usd = max_cost_usd
+        self._stopping = stopping
+        self._on_accepted = on_accepted
+
+    def handle(self, mention: Mention) -> None:
+        """Carry out a mention or refuse it, and only then acknowledge it.
+
+        During an outage of OAH or of Slack, it waits, so that the thread's later mentions cannot overtake it.
+        """
+        deadline = time.monotonic() + _PATIENCE_SECONDS
+        while True:
+            try:
+                log.info("%s: %s", mention, self._carry_out(mention))
+            except Unavailable as error:
+                if time.monotonic() < deadline and not self._stopping.wait(_RETRY_SECONDS):
+                    continue
+                self._refuse_privately(mention, f"{error.message} (send the message again if it gets no reply)")
+                return
+            except OahError as error:
+                self._refuse_privately(mention, posts.describe_error(error))
+            mention.acknowledge()
+            return
+
+    def _refuse_privately(self, mention: Mention, reason: str) -> None:
+        log.warning("%s is refused: %s", mention, reason)
+        # Slack would hide a private message in a thread that has no replies yet.
+        root = None if mention.thread.root == mention.message.timestamp else mention.thread.root
+        self._slack.tell_privately(mention.thread.channel, root, mention.message.user, reason)
+
+    def _carry_out(self, mention: Mention) -> str:
+        """Return the outcome for the log. Raises OahError."""
+        thread, message = mention.thread, mention.message
+        oah = self._gate.admit(thread.channel, message.user)
+        request = self._decode(message)
+        runs = oah.runs(key=thread.name_session(self._app.team), limit=_RECENT_RUNS)
+        if prompts.is_stop(request):
+            return _stop(oah, runs, message)
+        accepted = [origin.ts for each in runs if (origin := Origin.decode(each["metadata"]))]
+        if message.timestamp in accepted:
+            return "already accepted"
+        messages = self._slack.read_thread(thread)
+        if (answer := prompts.read_answer(request)) and (
+            asked := posts.find_question_before(messages, message, self._app)
+        ):
+            send_answer(oah, *asked, answer)
+            return f"answers question {asked[1]} of {asked[0]}"
+        if posts.mark_refusal(message.timestamp) in posts.list_own_marks(messages, self._app):
+            return "already refused"
+        try:
+            return self._submit(oah, mention, request, messages, max(accepted, key=read_time, default=None))
+        except RequestError as error:
+            if error.code == "idempotency_conflict":
+                return "already accepted"
+            self._slack.post(thread.channel, thread.root, posts.write_refusal(message.timestamp, error))
+            return f"refused by OAH: {error.code}: {error.message}"
+
+    def _submit(
+        self, oah: Client, mention: Mention, request: str, messages: Sequence[Message], since: str | None
+    ) -> str:
+        thread, message = mention.thread, mention.message
+        key = thread.name_session(self._app.team)
+        if since is not None and not oah.sessions(key=key, state="open", limit=1):
+            since = None
+        earlier = prompts.select_earlier(messages, message, since, self._app)
+        earlier = [each for each in earlier if each.bot or self._gate.may_instruct(each.user)]
+        quotes = [Quote(None if each.bot else self._slack.name_user(each.user), self._decode(each)) for each in earlier]
+        # The event of a mention can lack its files.
+        own = next((each for each in messages if each.timestamp == message.timestamp), message)
+        attachments, left_out = self._download([file for each in (own, *earlier[::-1]) for file in each.files])
+        prompt = prompts.write_prompt(request, quotes, left_out)
+        if not (prompt or attachments):
+            raise InvalidRequest("the message asks for nothing", hint="write the task after the mention")
+        labels = {LABEL: self._app.team}
+        if repository := self._gate.rules.channels[thread.channel]:
+            session = KeyedSession(key, update=True, labels=labels, repository=repository, auto_publish="pull_request")
+        else:
+            session = KeyedSession(key, update=True, labels=labels)
+        origin = Origin(
+            channel=thread.channel, thread=thread.root, user=message.user, ts=message.timestamp, left_out=left_out
+        )
+        limits: dict[str, Any] = {} if self._max_cost_usd is None else {"max_cost_usd": self._max_cost_usd}
+        run = oah.submit(
+            session,
+            prompt,
+            metadata=origin.encode(),
+            idempotency_key=f"slack:{self._app.team}:{thread.channel}:{message.timestamp}",
+            attachments=attachments,
+            **limits,
+        )
+        self._on_accepted()
+        return f"accepted as {run['id']}"
+
+    def _download(self, files: Sequence[File]) -> tuple[list[NamedFile], list[str]]:
+        chosen, left_out = prompts.select_files(files)
+        attachments: list[NamedFile] = []
+        for name, file in chosen.items():
+            if (content := self._slack.download(file)) is None:
+                left_out.append(f"{name} (Slack has not supplied it)")
+            else:
+                attachments.append({"name": name, "data": content})
+        return attachments, left_out
+
+    def _decode(self, message: Message) -> str:
+        return prompts.decode(message.text, self._app, self._slack.name_user)
+
+
+def _stop(oah: Client, runs: Sequence[documents.Run], message: Message) -> str:
+    """Cancel the unfinished runs that are older than a message, newest first. A repeat must not reach later ones."""
+
+    def is_older(run: documents.Run) -> bool:
+        origin = Origin.decode(run["metadata"])
+        created = origin.ts if origin else f"{datetime.fromisoformat(run['created_at']).timestamp():.6f}"
+        return read_time(created) < read_time(message.timestamp)
+
+    if not (unfinished := [each["id"] for each in runs if not each["ended_at"] and is_older(each)]):
+        raise Conflict("this thread has no run to stop")
+    for run_id in unfinished:
+        oah.cancel(run_id)
+    return f"stops {', '.join(unfinished)}"

@@ -1,0 +1,168 @@
+"""Call Slack's Web API with the bot's token."""
+
+from __future__ import annotations
+
+import http.client
+import logging
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+from urllib.parse import urlsplit
+
+import httpx
+from slack_sdk import WebClient
+from slack_sdk.errors import SlackApiError, SlackClientError
+from slack_sdk.web import SlackResponse
+
+from oah.core.model.slack import App, File, Message, Thread
+from oah.core.policy.slack.posts import Block, Post, escape
+from oah.core.policy.slack.prompts import MAX_FILE_BYTES, read_message
+from oah.errors import OahError, Unavailable
+
+log = logging.getLogger(__name__)
+
+USER_CACHE_SECONDS = 300
+_TIMEOUT_SECONDS = 30
+_PAGE = 200
+_TRANSIENT = ("internal_error", "fatal_error", "service_unavailable", "request_timeout")
+_REJECTED_BLOCKS = ("invalid_blocks", "invalid_blocks_format", "msg_blocks_too_long", "msg_too_long")
+
+
+class SlackRefusal(OahError):
+    """Slack has refused a call, which had no effect. `reason` is Slack's error code."""
+
+    def __init__(self, method: str, reason: str) -> None:
+        super().__init__(f"Slack has refused {method}: {reason}")
+        self.reason = reason
+
+
+class SlackApi:
+    """Thread-safe access to Slack. Methods raise SlackRefusal, or Unavailable if a call's effect is unknown.
+
+    A call waits as long as a rate limit asks. It is not repeated otherwise, because a post would then appear twice.
+    """
+
+    def __init__(self, token: str, url: str, stopping: threading.Event) -> None:
+        self.client = WebClient(token, base_url=url, timeout=_TIMEOUT_SECONDS, retry_handlers=[])
+        self._token = token
+        self._origin = urlsplit(url)[:2]
+        self._stopping = stopping
+        self._users: dict[str, tuple[float, Mapping[str, Any]]] = {}
+
+    def identify(self) -> tuple[App, set[str]]:
+        """Return the app's identity, and the scopes of its token."""
+        response = self._call("auth.test")
+        scopes = _read_header(response, "x-oauth-scopes").replace(",", " ").split()
+        return App(response["team_id"], response["user_id"], response.get("bot_id") or ""), set(scopes)
+
+    def read_channel(self, channel: str) -> Mapping[str, Any]:
+        """Return a channel's current document."""
+        return dict(self._call("conversations.info", channel=channel)["channel"])
+
+    def read_user(self, user: str) -> Mapping[str, Any]:
+        """Return a user's document, which may be five minutes old. An unknown user is a stranger."""
+        read_at, found = self._users.get(user, (None, {}))
+        if read_at is None or time.monotonic() - read_at > USER_CACHE_SECONDS:
+            try:
+                found = dict(self._call("users.info", user=user)["user"])
+            except SlackRefusal as refusal:
+                if refusal.reason not in ("user_not_found", "user_not_visible"):
+                    raise
+                found = {"id": user, "is_stranger": True}
+            self._users[user] = (time.monotonic(), found)
+        return found
+
+    def name_user(self, user: str) -> str:
+        """Return a user's name on one line."""
+        found = self.read_user(user)
+        return " ".join(str(found.get("real_name") or found.get("name") or user).split())
+
+    def read_thread(self, thread: Thread) -> list[Message]:
+        """Return all of a thread's messages, oldest first."""
+        messages: dict[str, Message] = {}
+        cursor = None
+        while True:
+            response = self._call(
+                "conversations.replies", channel=thread.channel, ts=thread.root, limit=_PAGE, cursor=cursor
+            )
+            messages |= {each["ts"]: read_message(each) for each in response["messages"]}
+            if not (cursor := (response.get("response_metadata") or {}).get("next_cursor")):
+                return list(messages.values())
+
+    def post(self, channel: str, root: str | None, post: Post, *, may_shorten: bool = True) -> str:
+        """Post in a thread or start one, and return the timestamp. If Slack rejects the blocks, post only the link."""
+        fields = {"channel": channel, "thread_ts": root, "text": post.text, "blocks": list(post.blocks)}
+        try:
+            return str(
+                self._call("chat.postMessage", is_json=True, unfurl_links=False, unfurl_media=False, **fields)["ts"]
+            )
+        except SlackRefusal as refusal:
+            if not (may_shorten and refusal.reason in _REJECTED_BLOCKS):
+                raise
+            log.warning("posting only the link of %s: %s", post.mark, refusal.message)
+        return self.post(channel, root, post.shorten(), may_shorten=False)
+
+    def update(self, channel: str, timestamp: str, text: str, blocks: Sequence[Block]) -> None:
+        """Replace one of the bridge's posts."""
+        self._call("chat.update", is_json=True, channel=channel, ts=timestamp, text=text, blocks=list(blocks))
+
+    def tell_privately(self, channel: str, root: str | None, user: str, text: str) -> None:
+        """Show a message to one person. Slack does not keep it, so a failure is only logged."""
+        fields = {"channel": channel, "thread_ts": root, "user": user, "text": escape(text)}
+        try:
+            self._call("chat.postEphemeral", is_json=True, **fields)
+        except OahError as error:
+            log.warning("cannot notify %s in %s: %s", user, channel, error.message)
+
+    def download(self, file: File) -> bytes | None:
+        """Return a file's content, or None if Slack does not supply it. Only Slack's own hosts get the token."""
+        url = urlsplit(file.url)
+        if not (url[:2] == self._origin or (url.scheme == "https" and (url.hostname or "").endswith(".slack.com"))):
+            return None
+        content = bytearray()
+        headers = {"authorization": f"Bearer {self._token}"}
+        try:
+            with httpx.stream("GET", file.url, headers=headers, timeout=_TIMEOUT_SECONDS) as response:
+                # Slack refuses a download with a sign-in page, whose status is 200.
+                is_page = response.headers.get("content-type", "").startswith("text/html")
+                if response.status_code != httpx.codes.OK or (is_page and file.media_type != "text/html"):
+                    return None
+                for chunk in response.iter_bytes():
+                    content += chunk
+                    if len(content) > MAX_FILE_BYTES:
+                        return None
+        except (httpx.HTTPError, httpx.InvalidURL) as error:
+            log.warning("cannot download a file from %s: %s", url.hostname, error)
+            return None
+        return bytes(content)
+
+    def _call(self, method: str, *, is_json: bool = False, **fields: Any) -> SlackResponse:
+        given = {name: value for name, value in fields.items() if value is not None}
+        while True:
+            try:
+                return (
+                    self.client.api_call(method, json=given) if is_json else self.client.api_call(method, params=given)
+                )
+            except SlackApiError as error:
+                if self._stopping.wait(_plan_pause(method, error.response)):
+                    raise Unavailable("the bridge is stopping") from error
+            except (SlackClientError, OSError, http.client.HTTPException) as error:
+                raise Unavailable(f"cannot reach Slack for {method}: {error}") from error
+
+
+def _plan_pause(method: str, response: SlackResponse | Mapping[str, Any]) -> float:
+    """Return the seconds that a rate limit asks for. Raise any other error."""
+    if not isinstance(response, SlackResponse) or not isinstance(response.data, dict):
+        raise Unavailable(f"Slack's answer to {method} is not valid")
+    if response.status_code == httpx.codes.TOO_MANY_REQUESTS:
+        seconds = _read_header(response, "retry-after")
+        return float(seconds) if seconds.isdecimal() else 1.0
+    reason = str(response.get("error") or response.status_code)
+    if response.status_code >= httpx.codes.INTERNAL_SERVER_ERROR or reason in _TRANSIENT:
+        raise Unavailable(f"Slack has failed {method}: {reason}")
+    raise SlackRefusal(method, reason)
+
+
+def _read_header(response: SlackResponse, name: str) -> str:
+    return next((str(value) for key, value in response.headers.items() if key.lower() == name), "")

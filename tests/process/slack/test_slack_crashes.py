@@ -1,0 +1,98 @@
+"""Kill the bridge and the API at random steps. Each acknowledged mention must get one run and one reply, in order."""
+
+import os
+import random
+import subprocess
+import sys
+import threading
+from collections import Counter
+
+import pytest
+
+from tests.support.mocks.mock_slack import CHANNEL, read_mark, read_text
+from tests.support.waiting import eventually
+
+pytestmark = [pytest.mark.process, pytest.mark.expensive, pytest.mark.timeout(900)]
+
+THREADS, MENTIONS = 20, 2
+KILLS = {"bridge": 5, "api": 2}
+
+
+class Saboteur:
+    """Runs `oah slack run`, and kills a process at some of its calls to Slack, before or after their effect."""
+
+    def __init__(self, team, fleet, seed, log):
+        self.team, self.fleet, self.log = team, fleet, log
+        self.random = random.Random(seed)
+        self.victims = self.random.sample([*Counter(KILLS).elements()], sum(KILLS.values()))
+        self.steps = self.random.randrange(2, 12)
+        self.is_api_down = False
+        self.lock = threading.Lock()
+        self.process = None
+        team.slack.on_step = self.strike
+
+    def strike(self, method):
+        with self.lock:
+            # The step after a post is the one at which only its mark prevents a second one.
+            self.steps -= method == "chat.postMessage" or self.random.random() < 0.1
+            if self.steps > 0 or not self.victims or self.is_api_down or self.process.poll() is not None:
+                return
+            self.steps = self.random.randrange(2, 12)
+            if self.victims.pop() == "api":
+                self.fleet.kill("api")
+                self.is_api_down = True
+            else:
+                self.process.kill()
+                self.process.wait()
+
+    def revive(self):
+        with self.lock:
+            if self.is_api_down:
+                self.fleet.restart("api")
+                self.fleet.wait_ready(within=120)
+                self.is_api_down = False
+            if self.process is None or self.process.poll() is not None:
+                env = {"PATH": os.environ["PATH"], "OAH_API_URL": self.team.url, "OAH_API_KEY": self.team.key["secret"]}
+                command = [sys.executable, "-c", "from oah.cli.main import main; main()", "slack", "run"]
+                self.process = subprocess.Popen(
+                    [*command, "--channel", CHANNEL],
+                    env=env | self.team.slack.env,
+                    cwd=self.log.parent,
+                    stderr=self.log.open("a"),
+                )
+
+    def wait_until(self, condition):
+        eventually(lambda: self.revive() or condition(), within=600, every=0.1)
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.release) for each in range(1, 6))])
+def test_each_acknowledged_mention_has_one_run_and_one_reply_in_order(team, slack_fleet, seed, tmp_path):
+    slack, saboteur = team.slack, Saboteur(team, slack_fleet, seed, tmp_path / "bridge.log")
+    roots = [slack.write("")["ts"] for _ in range(THREADS)]
+    try:
+        for number in range(MENTIONS):
+            sent = [slack.write(f"<@U0BOT> echo reply-{number}", root) for root in roots]
+
+            def are_acknowledged(sent=sent):
+                for message in (each for each in sent if not slack.is_under_way(each["ts"])):
+                    slack.send_event(message)  # Slack loses an event while no socket is open, so its writer repeats it.
+                return all(each["ts"] in slack.acknowledged for each in sent)
+
+            saboteur.wait_until(are_acknowledged)
+        saboteur.wait_until(lambda: all(len(slack.list_posts(root, "2")) >= MENTIONS for root in roots))
+        saboteur.victims.clear()
+        saboteur.wait_until(lambda: all(_is_recorded(team, run) for run in team.list_runs()))
+    finally:
+        saboteur.process.terminate()
+        status = saboteur.process.wait(60)
+    assert (status, len(team.list_runs())) == (0, THREADS * MENTIONS)
+    assert saboteur.log.read_text().count("serving the channels") > 2
+    for root in roots:
+        assert [read_text(each).split()[0] for each in slack.list_posts(root, "2")] == ["reply-0", "reply-1"]
+        assert max(Counter(map(read_mark, slack.list_posts(root))).values()) == 1
+
+
+def _is_recorded(team, run):
+    return f"oah:{run['id']}:{run['ended_at']}" in team.client.session(run["session_id"])["metadata"].get(
+        "slack_posted", ()
+    )
