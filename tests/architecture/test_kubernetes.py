@@ -439,7 +439,7 @@ def test_dockerfile_matches_manifest_assumptions() -> None:
     text = (ROOT / "deploy" / "docker" / "Dockerfile").read_text()
     assert 'ENTRYPOINT ["tini", "--"]' in text  # PID 1 must reap, so manifests set only args
     assert "USER 10001:10001" in text
-    assert '".[kubernetes,nats,oidc,otel,rocketmq,s3]"' in text
+    assert '".[kubernetes,nats,oidc,otel,rocketmq,s3,slack]"' in text
     assert "useradd --uid 10002 --gid agent" in text
     for documents in (render(GIVEN), build(TREES / "base")):
         for _, _, container in containers(documents):

@@ -41,7 +41,7 @@ def test_docs_use_only_existing_commands() -> None:
     groups = {" ".join(command.split()[:2]) for command in there if len(command.split()) > 2}
     pages = [*(ROOT / "docs").rglob("*.md"), ROOT / "README.md", ROOT / "CHANGELOG.md"]
     for page in pages:
-        for used in re.findall(r"(?<![\w/.-])oah ((?:[a-z][a-z-]*)(?: [a-z][a-z-]*)?)", _code(page.read_text())):
+        for used in re.findall(r"(?<![\w/.@-])oah ((?:[a-z][a-z-]*)(?: [a-z][a-z-]*)?)", _code(page.read_text())):
             command = f"oah {used}"
             first = " ".join(command.split()[:2])
             assert first in there or command in there or (first in groups and command == first), (

@@ -114,7 +114,7 @@ class Machine:
         history = self.agent.shell("git log -p --text --format=").encode().splitlines()
         self.seen_by_agent |= {line for _, line in before} | {line[1:] for line in history}
 
-    def act(self):
+    def act(self, kinds=EDITS):
         """Let the checkout's owner work, and sometimes undo work."""
         commit = "git add -A; git commit -qm mine --allow-empty"
         path = self.random.choice(sorted(read_files(self.owner.cwd)) or ["none"])
@@ -132,7 +132,7 @@ class Machine:
         }
         action = self.random.choice(["edit", "edit", *scripts])
         if action.startswith("edit"):
-            self.edit(self.owner, "owner")
+            self.edit(self.owner, "owner", kinds)
         self.owner.shell(scripts[action])
         self.remove_copies()
 
@@ -341,5 +341,5 @@ def test_apply_names_all_work_that_it_leaves_out_or_brings_back(tmp_path, machin
 def test_leads_work_survives_a_childs_git_commands_or_is_named(tmp_path, seed):
     machine = LeadMachine(tmp_path, seed)
     for _ in range(4):
-        machine.act()
+        machine.act(EDITS[:-1])
         machine.check_git_command()

@@ -19,7 +19,8 @@ def replay(
 
     `renames` has the checkout's name for each file that it has renamed.
     """
-    older = [trees.compare(each, newest) for each in _add_renamed(trees, versions, renames)]
+    *versions, newest = _rename_new_files(trees, [*versions, newest], renames)
+    older = [trees.compare(each, newest) for each in versions]
     # A file that is exactly as in some version needs no merge.
     outdated = {
         path: new
@@ -39,18 +40,20 @@ def replay(
     return _mark_conflicts(trees, {base: doubtful[base] for base in bases}, files, newest, labels)
 
 
-def _add_renamed(trees: Trees, versions: Sequence[str], renames: Mapping[str, str]) -> list[str]:
-    """Return versions in which a new file that the checkout has renamed exists from the start.
+def _rename_new_files(trees: Trees, versions: Sequence[str], renames: Mapping[str, str]) -> Sequence[str]:
+    """Return versions in which each file that is new since the first one has the checkout's name.
 
-    A merge then follows the rename, instead of adding the file a second time.
+    A merge follows only the rename of a file in its base. It would add a newer file a second time.
     """
-    later: dict[str, str] = {}
-    result = []
-    for version in reversed(versions):
-        entries = trees.list_entries(version) if renames else {}
-        result.append(trees.edit(version, {path: entry for path, entry in later.items() if path not in entries}))
-        later |= {old: entries[old] for old, new in renames.items() if old in entries and new not in entries}
-    return result[::-1]
+    if not renames:
+        return versions
+    listed = [trees.list_entries(each) for each in versions]
+    moves = {old: new for old, new in renames.items() if old not in listed[0] and all(new not in own for own in listed)}
+    return [
+        trees.edit(version, dict.fromkeys(moved, "") | {moves[old]: entries[old] for old in moved})
+        for version, entries in zip(versions, listed, strict=True)
+        for moved in [moves.keys() & entries.keys()]
+    ]
 
 
 def _mark_conflicts(

@@ -50,6 +50,7 @@ class WorkingFiles:
 
     def follow_renames(self, paths: Collection[str], originals: Sequence[str]) -> None:
         """Look for those `paths` that are missing under other names. `originals` are the trees that have them."""
+        self.read(paths)
         if missing := {path for path in paths if not (self.exists(path) or path in self._fileless)}:
             fields = self._trees.list_paths("list_renames", *dict.fromkeys(originals))
             pairs = zip(fields[1::3], fields[2::3], strict=True)
