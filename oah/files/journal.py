@@ -151,8 +151,8 @@ def recover(top: str, journal: str) -> tuple[list[str], str]:
 def undo(top: str, journal: str, label: str | None) -> tuple[str, dict[str, bool], list[str]]:
     """Roll back the latest entry, or the latest with a label, unless one of its files has changed since.
 
-    Returns the entry's name, whether each of its files existed before it, and the files that have changed. The name is
-    empty if no such entry has its copies.
+    Returns the entry's name, whether each file to restore existed before it, and the files that have changed. The name
+    is empty if no such entry has its copies.
     """
     names = [each for each in _list_entries(journal) if label in (None, each.partition("-")[2])]
     if not (names := [each for each in names if os.path.isdir(f"{journal}/{each}/{COPIES}")]):
@@ -160,11 +160,13 @@ def undo(top: str, journal: str, label: str | None) -> tuple[str, dict[str, bool
     with locked_directory(Path(journal)), _defer_signals():
         _roll_back(top, journal)
         files = json.loads(_read(f"{journal}/{names[-1]}/manifest"))["files"]
-        edited = [path for path, states in files.items() if _describe(top, path) not in states]
+        found = {path: _describe(top, path) for path in files}
+        edited = [path for path, states in files.items() if found[path] not in states]
+        restored = {path: bool(old) for path, (old, _) in sorted(files.items()) if found[path] != old}
         if not edited:
             os.rename(f"{journal}/{names[-1]}", f"{journal}/{_PENDING}")
             edited, _ = _roll_back(top, journal)
-        return names[-1], {path: bool(files[path][0]) for path in sorted(files)}, edited
+        return names[-1], restored, edited
 
 
 SANDBOXED = (inspect, list_different, read_files, read_notes, read_latest_notes, create, replace, recover, undo)

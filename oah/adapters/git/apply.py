@@ -140,7 +140,7 @@ class ApplyTarget:
     def undo(self, session_id: str | None) -> tuple[str, dict[str, bool]]:
         """Restore the files from before the latest apply, or from before a session's latest one.
 
-        Returns the ID of that session or reverted run, and whether each of the files exists now. Raises NotFound, or
+        Returns the ID of that session or reverted run, and whether each restored file exists now. Raises NotFound, or
         Conflict if one of them has changed since.
         """
         shell = self.trees.shell

@@ -53,6 +53,7 @@ class RemainingWork:
     Attributes:
         unapplied: The files with work that an apply would still bring, or cannot bring.
         rejected: The other files with work that the checkout lacks. The user has had that work.
+        absent: Those among the rejected files that the session does not have under that name.
         returning: Those among the unapplied files whose work was applied before.
         on_branch: Those among the unapplied files whose work is only on the branch, which the worktree has left.
         tree: The tree of the session's files.
@@ -60,6 +61,7 @@ class RemainingWork:
 
     unapplied: Sequence[str] = ()
     rejected: Sequence[str] = ()
+    absent: Sequence[str] = ()
     returning: Sequence[str] = ()
     on_branch: Sequence[str] = ()
     tree: str = ""
@@ -141,9 +143,11 @@ class LocalWorktree:
             return RemainingWork(unapplied=_show(nested), tree=tree)
         findings = Findings(found[0])
         unapplied = nested.union(found[0].list_unapplied())
+        rejected = set(findings.list_lacking()) - unapplied
         return RemainingWork(
             unapplied=_show(unapplied),
-            rejected=_show(set(findings.list_lacking()) - unapplied),
+            rejected=_show(rejected),
+            absent=_show(path for path in rejected if not found[0].evidence.get_entry(found[0].newest, path)),
             returning=_show(unapplied.intersection(findings.list_restored())),
             tree=tree,
         )

@@ -166,6 +166,44 @@ def test_discard_names_a_rejected_file_and_how_to_read_it(laptop):
     assert laptop.user.shell(warning.partition("run: ")[2].replace("FILE", "junk")) == "junk\n"
 
 
+def test_discard_does_not_offer_to_show_a_file_that_the_session_has_deleted(laptop):
+    laptop.run("apply")
+    laptop.user.shell("echo mine >> new; rm junk")
+    laptop.work("rm new; echo later >> b")
+    assert laptop.run("apply").exit_code == 1
+    readable, absent = laptop.run("discard").stderr.splitlines()
+    assert ("work in junk;" in readable, "you keep new, which" in absent) == (True, True)
+    assert laptop.user.shell(absent.partition("run: ")[2]).split()[3::4] == ["a", "b", "junk"]
+
+
+def test_apply_that_takes_back_all_work_does_not_claim_an_empty_change(laptop):
+    laptop.run("apply")
+    laptop.work(WIPE)
+    result = laptop.run("apply")
+    assert (len(result.stdout.splitlines()), result.stderr, laptop.status()) == (3, "", [])
+
+
+def test_undo_lists_only_the_files_that_it_changes(laptop):
+    laptop.run("apply")
+    laptop.user.shell("git checkout -q a; rm junk")
+    assert laptop.run("apply", "--undo").stdout == "deleted  new\n"
+
+
+def test_undo_of_an_apply_that_another_branch_has_says_that_the_work_stays(laptop):
+    laptop.user.shell("git switch -qc other")
+    laptop.run("apply")
+    laptop.user.shell(f"{COMMIT}; git switch -q -")
+    result = laptop.run("apply", "--undo")
+    assert (result.stdout, "only its record was removed" in result.stderr) == ("", True)
+
+
+def test_undo_after_a_discard_names_the_command_that_brings_the_work_again(laptop):
+    laptop.run("apply")
+    laptop.run("discard")
+    laptop.follow(laptop.run("apply", "--undo"))
+    assert laptop.status() == ["a", "junk", "new"]
+
+
 def test_discard_refuses_work_that_would_come_again_until_it_is_rejected(laptop):
     laptop.run("apply")
     laptop.user.shell(WIPE)

@@ -24,7 +24,7 @@ from oah.cli.tasks.task_choice import name_session, show_id
 from oah.errors import Conflict, NotFound, OahError
 
 if TYPE_CHECKING:
-    from oah.cli.repositories.local_worktree import LocalWorktree
+    from oah.cli.repositories.local_worktree import LocalWorktree, RemainingWork
     from oah.core import documents
     from oah.core.model.sessions.applies import ApplyReport, MergeStart
 
@@ -88,7 +88,7 @@ def _merge(connection: Connection, session: documents.Session, options: _Options
 
     change = fetch_change(connection.client, session["id"], unapplied=options.unapplied)
     if (edited := add_local_edits(session, change)) is None:
-        warn_of_gaps(change.runs, change.changes[change.series].patch, unapplied=options.unapplied)
+        warn_of_gaps(change.runs, change.changes[change.series].patch, unapplied=options.unapplied, counts_empty=False)
     change = edited or change
     with open_checkout(Path.cwd()) as checkout:
         if checkout.recovery:
@@ -144,7 +144,15 @@ def _undo(connection: Connection, name: str | None, *, as_json: bool) -> None:
         source, files = checkout.undo(None if name is None else connection.client.session(name)["id"])
     is_run = source.startswith("run_")
     action = "brought back the changes of run" if is_run else "undid the last apply of session"
-    click.echo(f"{action} {show_id(source)}", err=True)
+    if files:
+        click.echo(f"{action} {show_id(source)}", err=True)
+    else:
+        subject = "the undo of run" if is_run else "the last apply of session"
+        click.echo(
+            f"the files were already as before {subject} {show_id(source)}, so only its record was removed; "
+            "a commit or a stash that has its changes keeps them",
+            err=True,
+        )
     changes = {click.format_filename(path): "restored" if exists else "deleted" for path, exists in files.items()}
     if as_json:
         listed = [{"path": path, "change": change} for path, change in changes.items()]
@@ -153,6 +161,9 @@ def _undo(connection: Connection, name: str | None, *, as_json: bool) -> None:
         click.echo("".join(f"{change:<8} {format_cell(path)}\n" for path, change in changes.items()), nl=False)
     with suppress(OahError):  # Only the list of sessions depends on it, and an undo needs no server.
         metadata = {} if is_run else dict(connection.client.session(source)["metadata"])
+        if files and DISCARDED in metadata:  # No command finds such a session without its name.
+            again = f"oah session apply {show_id(source)}"
+            click.echo(f"the session was discarded; to bring its change again, run: {again}", err=True)
         if metadata.pop(APPLIED, None) is not None:
             connection.client.update_session(source, metadata=metadata)
 
@@ -198,14 +209,28 @@ def _discard(connection: Connection, session_id: str, *, force: bool) -> None:
     if commits:
         restore = f"git branch {worktree.branch} {commits[0][:12]}"
         click.echo(f"the branch had {_count_commits(commits)} of its own; to restore it, run: {restore}", err=True)
-    if work and work.rejected:
+    if work:
+        _warn_of_rejected(work)
+    forget_applies([worktree.repository], [session["id"]], keeps_undo=True)
+
+
+def _warn_of_rejected(work: RemainingWork) -> None:
+    from oah.cli.display.applied import join_names
+
+    if readable := [path for path in work.rejected if path not in work.absent]:
         print_warning(
             format_cell(
-                f"you have changed or removed the session's work in {join_names(work.rejected)}; "
+                f"you have changed or removed the session's work in {join_names(readable)}; "
                 f"to read its version of a file, run: git show {work.tree[:12]}:FILE"
             )
         )
-    forget_applies([worktree.repository], [session["id"]], keeps_undo=True)
+    if work.absent:
+        print_warning(
+            format_cell(
+                f"you keep {join_names(work.absent)}, which the session has deleted or has under another name; "
+                f"to list its files, run: git ls-tree -r --full-tree {work.tree[:12]}"
+            )
+        )
 
 
 def _find_idle_worktree(session: documents.Session) -> LocalWorktree:

@@ -241,13 +241,16 @@ def print_repository_results(run: RunReport, *, err: bool) -> None:
             click.echo(format_cell(f"pull request: {link}"), err=err)
 
 
-def warn_of_gaps(runs: Sequence[documents.Run], patch: bytes, *, unapplied: bool) -> None:
-    """Say what a session's patch leaves out. `runs` are the session's latest ones."""
+def warn_of_gaps(runs: Sequence[documents.Run], patch: bytes, *, unapplied: bool, counts_empty: bool = True) -> None:
+    """Say what a session's patch leaves out. `runs` are the session's latest ones.
+
+    An apply does not count an empty patch, because that can still take back the work of an earlier apply.
+    """
     if any(run["ended_at"] is None for run in runs):
         print_warning("the session has unfinished runs, whose changes are not included")
     summaries = (run["diff"] if unapplied else run["session_diff"] for run in runs)
     latest = next(filter(None, summaries), None)
-    if latest and (latest["warning"] or not patch):
+    if latest and (latest["warning"] or (not patch and (counts_empty or latest["error"]))):
         click.echo(describe_diff(latest), err=True)
 
 
