@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import TYPE_CHECKING
 
 import click
 
-from oah.cli.display.output import emit_json, write_text
+from oah.cli.display.output import emit_json, format_cell, write_text
 from oah.cli.errors import print_warning
 from oah.errors import NotFound
 
@@ -15,13 +16,17 @@ if TYPE_CHECKING:
     from oah.core import documents
 
 
-def print_conversation(client: Client, session_id: str, *, as_json: bool) -> None:
+def print_conversation(client: Client, session: documents.Session, *, as_json: bool) -> None:
     """Print each run's whole input and reply, oldest first. Runs that a rollback has discarded are marked."""
-    turns = [_read_turn(client, run) for run in reversed(client.runs(session=session_id))]
+    turns = [_read_turn(client, run) for run in reversed(client.runs(session=session["id"]))]
+    key = session.get("key") if session.get("conversation") else None
+    if key:
+        command = f"oah run list --session-key {shlex.quote(key)}"
+        print_warning(format_cell(f"the turns before the rewind are in earlier sessions; to list them, run: {command}"))
     if as_json:
         emit_json({"items": turns})
         return
-    if not turns:
+    if not (turns or key):
         click.echo("the session has no runs, or retention has deleted them", err=True)
     for turn in turns:
         status = f"{turn['status']}, rolled back" if turn["voided"] else turn["status"]

@@ -185,6 +185,18 @@ def test_keyed_schedule_without_a_level_gets_no_more_than_its_session(site):
         site.client.update_schedule("daily", session={"agent": AGENT, "update": True})
 
 
+def test_conversation_of_a_rewound_session_names_the_command_for_its_earlier_turns(site):
+    def call(*words):
+        return CliRunner().invoke(oah, words, env=site.command_env)
+
+    first = send(site, "first")
+    session = site.result(first)["session_id"]
+    assert call("session", "show", KEY, "--conversation").stderr == ""
+    site.client.fork_session(session, rewind=True)
+    [warning] = call("session", "show", KEY, "--conversation").stderr.splitlines()
+    assert first in call(*warning.partition("run: oah ")[2].split()).stdout
+
+
 def test_list_can_have_one_row_for_a_conversation(site):
     site.agent.will(reply(usage=Usage(input_tokens=5)), failure("provider_error"), reply(usage=Usage(input_tokens=2)))
     site.result(send(site, "first"))

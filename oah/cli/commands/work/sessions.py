@@ -183,7 +183,7 @@ def show(connection: Connection, /, session_id: str, *, conversation: bool, as_j
     """Show a session."""
     found = connection.client.session(session_id)
     if conversation:
-        print_conversation(connection.client, found["id"], as_json=as_json)
+        print_conversation(connection.client, found, as_json=as_json)
         return
     level = {"permissions": "own"} if found.get("own_permissions") and not as_json else {}
     print_item({**found, **level}, as_json=as_json, skip=("own_permissions",))
