@@ -203,6 +203,7 @@ class Erasure(TypedDict):
     session_ids: Annotated[list[str], "The selected sessions, and those that their agents have created."]
     run_count: Annotated[int, "Number of their runs."]
     unfinished_run_ids: Annotated[list[str], "In a dry run, the runs that only `cancel` lets an erasure end."]
+    schedules: Annotated[list[str], "Names of the schedules that are deleted too. Only `POST /v1/erasures` lists them."]
     kept_forks: Annotated[list[str], "The forks that keep a copy of the conversation. Erase them separately."]
     kept_sessions: Annotated[list[str], "The conversation's other sessions, which an erasure by ID leaves."]
     hint: Annotated[str | None, "The command that erases `kept_sessions`, while any of them exists."]

@@ -52,7 +52,8 @@ class Eraser:
         """Record an erasure, and do as much of it as a few seconds allow. Raises Conflict `session_busy`."""
         if plan.unfinished_run_ids and not cancel:
             message = f"run {plan.unfinished_run_ids[0]} has not finished, so nothing was erased"
-            raise Conflict(message, code="session_busy", hint="wait for the runs, or erase with cancel")
+            hint = "wait for the runs, or end them with --cancel (`cancel` in the API)"
+            raise Conflict(message, code="session_busy", hint=hint)
         erasure_id = self.ids.new("era")
         self.store.erasures.begin_erasure(erasure_id, plan, by=by)
         self._try_advance(erasure_id, epoch, is_request=True)

@@ -204,6 +204,23 @@ def test_command_asks_first_and_takes_a_label(site):
         application.erase(other)
 
 
+def test_erasure_names_the_schedules_that_it_deletes(site):
+    def erase(*words, **options):
+        return CliRunner().invoke(oah, ["session", "erase", *words], env=site.command_env, **options).output
+
+    client, run = site.client, {"input": "remind"}
+    first = client.create_session(AGENT, key="ticket-7")["id"]
+    second = client.fork_session(first, rewind=True)["id"]
+    client.create_schedule("by-id", "@yearly", run=run, session_id=second)
+    for name, key in (("by-key", "ticket-7"), ("other", "ticket-8")):
+        client.create_schedule(name, "@yearly", run=run, session={"key": key, "agent": AGENT})
+    assert [client.erase(each, dry_run=True)["schedules"] for each in (first, second)] == [[], ["by-id"]]
+    assert erase(first, "--dry-run").count(second) == 1
+    for reply_text in (erase("ticket-7", "--dry-run"), erase("ticket-7", input="n\n"), erase("ticket-7", "--yes")):
+        assert "and the schedule(s) by-id, by-key" in reply_text
+    assert [each["name"] for each in client.schedules()] == ["other"]
+
+
 def test_erasure_by_id_names_the_rest_of_the_conversation(site):
     def erase(*words, **options):
         return CliRunner().invoke(oah, ["session", "erase", *words], env=site.command_env, **options)

@@ -84,13 +84,18 @@ class ErasureRepository(Repository):
                 added = _list_children(connection, added, creators) - covered
             own = in_values(connection, runs.c.session_id, covered)
             unfinished = (connection.scalars(select(runs.c.id).where(own, text(each))) for each in (ACTIVE, QUEUED))
+            kept_sessions = _list_conversations(connection, workspace_id, covered) - covered
+            keyed = _list_key_schedules(connection, workspace_id, covered, kept_sessions)
+            is_deleted = in_values(connection, schedules.c.session_id, covered) | schedules.c.id.in_(keyed)
+            names = select(schedules.c.name).filter_by(workspace_id=workspace_id).where(is_deleted)
             return ErasurePlan(
                 workspace_id=workspace_id,
                 session_ids=tuple(sorted(covered)),
                 run_count=connection.execute(select(func.count()).where(own)).scalar_one(),
                 unfinished_run_ids=tuple(run_id for found in unfinished for run_id in found),
                 kept_forks=tuple(sorted(_list_forks(connection, covered))),
-                kept_sessions=tuple(sorted(_list_conversations(connection, workspace_id, covered) - covered)),
+                kept_sessions=tuple(sorted(kept_sessions)),
+                schedules=tuple(sorted(connection.scalars(names))),
             )
 
     def begin_erasure(self, erasure_id: str, plan: ErasurePlan, *, by: str) -> None:
@@ -99,8 +104,7 @@ class ErasureRepository(Repository):
         with self._database.write() as connection:
             kept = {"kept_forks": list(plan.kept_forks), "kept_sessions": list(plan.kept_sessions)}
             connection.execute(erasures.insert().values(**row, **kept, created_at=now()))
-            if not plan.kept_sessions:  # A firing would open the conversation again.
-                keyed = list_keyed_schedules(connection, plan.workspace_id, _list_keys(connection, plan.session_ids))
+            if keyed := _list_key_schedules(connection, plan.workspace_id, plan.session_ids, plan.kept_sessions):
                 clear_details(connection, keyed)
                 _delete(connection, keyed, schedule_firings.c.schedule_id, schedules.c.id)
             members = [{"erasure_id": erasure_id, "session_id": each} for each in plan.session_ids]
@@ -244,6 +248,13 @@ def _list_children(connection: Connection, session_ids: Collection[SessionId], c
 def _list_keys(connection: Connection, session_ids: Collection[SessionId]) -> set[str]:
     keys = select(sessions.c.caller_key).where(in_values(connection, sessions.c.id, session_ids))
     return set(connection.scalars(keys)) - {None}
+
+
+def _list_key_schedules(
+    connection: Connection, workspace_id: WorkspaceId, erased: Collection[SessionId], kept: Collection[SessionId]
+) -> list[str]:
+    """Return the IDs of the schedules whose firing would open a wholly erased conversation again."""
+    return [] if kept else list_keyed_schedules(connection, workspace_id, _list_keys(connection, erased))
 
 
 def _list_conversations(

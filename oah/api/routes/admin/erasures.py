@@ -74,7 +74,8 @@ def create_erasure(body: ErasureBody, state: ApiStateDep, caller: Caller) -> Res
         telemetry=context.telemetry,
         map_requests=context.map_blob_requests,
     )
-    return json_response(_describe(state, eraser.start(plan, state.epoch(), cancel=body.cancel, by=caller.actor)))
+    erasure = eraser.start(plan, state.epoch(), cancel=body.cancel, by=caller.actor)
+    return json_response({**_describe(state, erasure), "schedules": list(plan.schedules)})
 
 
 @router.get("/{erasure_id}", **returns(documents.Erasure), **needs_scope(Scope.READ))
@@ -116,6 +117,7 @@ def _describe_plan(state: ApiState, plan: ErasurePlan) -> documents.Erasure:
         "session_ids": list(plan.session_ids),
         "run_count": plan.run_count,
         "unfinished_run_ids": list(plan.unfinished_run_ids),
+        "schedules": list(plan.schedules),
         "kept_forks": list(plan.kept_forks),
         "kept_sessions": list(plan.kept_sessions),
         "hint": _suggest_rest(state, plan),

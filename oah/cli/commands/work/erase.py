@@ -104,9 +104,11 @@ def _find_applies(client: Client, session_ids: Collection[str]) -> tuple[set[Pat
 
 def _await_end(client: Client, erasure: documents.Erasure) -> documents.Erasure:
     deadline = time.monotonic() + _WAIT_SECONDS
+    schedules = erasure.get("schedules", [])
     while erasure["state"] == "erasing" and time.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)
         erasure = client.erasure(erasure["id"] or "")
+        erasure["schedules"] = schedules
     return erasure
 
 
@@ -137,7 +139,9 @@ def _parse_label(text: str) -> tuple[str, str]:
 
 
 def _count(erasure: documents.Erasure) -> str:
-    return f"{len(erasure['session_ids'])} session(s) with {erasure['run_count']} run(s)"
+    count = f"{len(erasure['session_ids'])} session(s) with {erasure['run_count']} run(s)"
+    names = erasure.get("schedules")  # An older server has no such field.
+    return f"{count}, and the schedule(s) {', '.join(names)}" if names else count
 
 
 def _report(erasure: documents.Erasure, *, as_json: bool) -> None:
@@ -160,5 +164,6 @@ def _warn_of_copies(erasure: documents.Erasure) -> None:
         print_warning(f"the conversation's other sessions keep their turns: {others}; erase all of them with: {hint}")
     if warning := erasure.get("warning"):
         print_warning(warning)
-    if erasure["kept_forks"]:
-        print_warning(f"these forks keep a copy of the conversation: {' '.join(erasure['kept_forks'])}")
+    named = erasure["kept_sessions"] if hint else []
+    if forks := [each for each in erasure["kept_forks"] if each not in named]:
+        print_warning(f"these forks keep a copy of the conversation: {' '.join(forks)}")

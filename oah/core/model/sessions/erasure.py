@@ -17,6 +17,7 @@ class ErasurePlan:
         unfinished_run_ids: Their queued and active runs.
         kept_forks: The other sessions that were forked from them. Each has a copy of the conversation, and stays.
         kept_sessions: The other sessions that have had the same key. They have the turns before or after a rewind.
+        schedules: The names of the schedules that are deleted with them. A started erasure does not store these.
     """
 
     workspace_id: WorkspaceId
@@ -25,6 +26,7 @@ class ErasurePlan:
     unfinished_run_ids: tuple[RunId, ...] = ()
     kept_forks: tuple[SessionId, ...] = ()
     kept_sessions: tuple[SessionId, ...] = ()
+    schedules: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
