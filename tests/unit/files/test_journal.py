@@ -207,7 +207,7 @@ def test_only_the_latest_steps_keep_their_copies(place):
     top, directory = str(place.top), str(place.journal)
     for _ in range(journal.KEPT_COPIES + 2):
         name, stamps = journal.read_notes(directory, "ses")[1], journal.inspect(top, ["private"])
-        journal.replace(top, directory, name, b"", str(place.source), stamps, {"private": False})
+        journal.replace(top, directory, name, b"note", str(place.source), stamps, {"private": False})
     assert len(journal.read_notes(directory, "ses")[0]) == journal.KEPT_COPIES + 2
     assert len([*place.journal.glob("*/files")]) == journal.KEPT_COPIES
 
