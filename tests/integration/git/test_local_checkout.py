@@ -115,7 +115,7 @@ def test_command_reports_what_it_wrote_and_can_be_undone(change, monkeypatch):
     refused = CliRunner().invoke(applies.apply, ["--undo"], obj=connect({}, patch))
     assert refused.exception.message == "these files have changed since the apply: new"
     (repo / "new").unlink()
-    assert run("--undo")[0] == [["restored", "a"], ["deleted", "new"]]
+    assert run("--undo")[0] == [["restored", "a"]]
     assert git(repo, "status", "--short") == " D gone\n"
 
 
