@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Mapping
 from typing import Any
 
@@ -17,6 +18,7 @@ from oah.slack.web_api import SlackApi
 log = logging.getLogger(__name__)
 
 _OVER = "That question is no longer open."
+_KEPT_NOTES = 1_000
 
 
 def send_answer(oah: Client, run_id: str, number: int, text: str) -> None:
@@ -37,6 +39,8 @@ class Clicks:
     def __init__(self, slack: SlackApi, gate: Gate) -> None:
         self._slack = slack
         self._gate = gate
+        self._notes: dict[tuple[str, int], str] = {}
+        self._lock = threading.Lock()
 
     def handle(self, click: Mapping[str, Any]) -> None:
         """Answer with a button's choice, and replace the buttons with the result. Slack does not repeat a click."""
@@ -58,7 +62,15 @@ class Clicks:
             if not isinstance(error, Conflict):
                 return
             note = _OVER
+        note = self._keep_first_note(button[:2], note)
         try:
             self._slack.update(channel, message["ts"], message["text"], posts.remove_buttons(message["blocks"], note))
         except OahError as error:
             log.warning("cannot remove the buttons of %s: %s", button[0], error.message)
+
+    def _keep_first_note(self, question: tuple[str, int], note: str) -> str:
+        """Return a recent question's first note, so that a double click does not erase who has answered."""
+        with self._lock:
+            if len(self._notes) > _KEPT_NOTES:
+                del self._notes[next(iter(self._notes))]
+            return self._notes.setdefault(question, note)

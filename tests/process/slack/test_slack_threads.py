@@ -152,6 +152,7 @@ def test_buttons_and_answers_reach_only_their_own_question(team):
         assert "not one of the question's choices" in team.await_private(2)[1]
         slack.mention("answer no", root)
         slack.await_posts(root, END, 3)
+    assert f"Name of {MEMBER} chose: Allow" in read_text(slack.list_posts(root, "q")[0])
     assert team.client.download_file(team.list_runs()[0]["session_id"], "log") == b"1\n"
     answered = [
         each["actor"]
