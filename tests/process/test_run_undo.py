@@ -1,5 +1,6 @@
 """Undo a run in the user's checkout beside other work, in a terminal and in a script."""
 
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -118,3 +119,7 @@ def test_undo_can_be_declined_or_limited_to_paths_and_is_not_repeated(checkout):
     assert checkout.oah("run", "diff", "--undo", "a")[0] == 0
     assert "do not have these changes" in checkout.oah("run", "diff", "--undo", "a")[1]
     assert checkout.files == BASE | {"draft.md": "mine\n"}
+    status, shown = checkout.oah("run", "diff", "--undo")
+    assert (status, "already lack" in shown, checkout.files) == (4, True, BASE | {"draft.md": "mine\n"}), shown
+    assert checkout.oah(*shlex.split(shown.rpartition("run: oah ")[2].strip().removesuffix(")")))[0] == 0
+    assert checkout.files == BASE

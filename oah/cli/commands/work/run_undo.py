@@ -6,6 +6,7 @@ A run's diff is everything that changed in its directory meanwhile, so it can ho
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -73,13 +74,32 @@ class RunUndo:
             try:
                 outcome = checkout.revert(run["id"], patch)
             except Conflict as error:
-                if isinstance(error, WriteFailed) or run_git(self._top, "apply", "--check", stdin=patch).returncode:
+                if isinstance(error, WriteFailed) or not (undone := self._list_undone(files)):
                     raise
-                message = f"your files do not have these changes of run {show_id(run['id'])}, so no file was changed"
-                hint = "if you have undone them, `oah session apply --undo` brings them back"
-                raise Conflict(message, hint=hint) from error
+                raise self._explain_undone(run, files, undone) from error
         report_outcome(outcome, AppliedSession(name=show_id(run["session_id"])))
         click.echo("to bring these changes back, run: oah session apply --undo", err=True)
+
+    def _list_undone(self, files: Sequence[FilePatch]) -> list[FilePatch]:
+        """Return the files that are as they were before the run, as far as their changed lines go."""
+
+        def applies(patch: bytes, *options: str) -> bool:
+            return not run_git(self._top, "apply", "--check", *options, stdin=patch).returncode
+
+        if applies(b"".join(each.text for each in files)):
+            return list(files)
+        return [each for each in files if applies(each.text) and not applies(each.text, "--reverse")]
+
+    def _explain_undone(self, run: documents.Run, files: Sequence[FilePatch], undone: Sequence[FilePatch]) -> Conflict:
+        name = show_id(run["id"])
+        others = [os.path.relpath(self._top / each.path) for each in files if each not in undone]
+        if not others:
+            message = f"your files do not have these changes of run {name}, so no file was changed"
+            return Conflict(message, hint="if you have undone them, `oah session apply --undo` brings them back")
+        paths = ", ".join(each.path for each in undone)
+        message = f"these files already lack the changes of run {name}, so no file was changed: {paths}"
+        hint = f"to undo the others, run: oah run diff {run['id']} --undo -- {shlex.join(others)}"
+        return Conflict(format_cell(message), hint=format_cell(hint))
 
     def _select(self, files: Sequence[FilePatch], paths: Sequence[str]) -> list[FilePatch]:
         chosen: set[FilePatch] = set()
