@@ -95,6 +95,15 @@ def test_plain_publication_warns_of_a_file_that_was_uploaded_after_the_last_diff
     assert (publish(site), site.server.changes()) == ([], {"app", "customers.csv"})
 
 
+def test_plain_publication_without_a_change_warns_of_no_unread_change(site):
+    site.open_session(repository=site.repository())
+    site.agent.will("echo >> app")
+    site.run()
+    publish(site)
+    site.server.merge("squash", delete=True)
+    assert (UNREAD in publish(site), site.server.head()) == (False, None)
+
+
 def publish_diff(site, run):
     queued = site.client.publish(site.session, title="Mine", require_diff=run["session_diff"]["id"])
     return site.result(queued["id"])
