@@ -15,6 +15,7 @@ from oah.files.atomic import write_atomic
 from oah.runtime.project_data import state_directory
 
 if TYPE_CHECKING:
+    from oah.client import Client
     from oah.core import documents
 
 _MAX_AGE_SECONDS = 30 * 24 * 3600
@@ -22,8 +23,7 @@ _MAX_AGE_SECONDS = 30 * 24 * 3600
 
 def note_reading(runs: Sequence[documents.Run]) -> None:
     """Name the files that a session's patch does not show, and remember its diff. `runs` are its latest ones."""
-    captures = [each for each in runs if each["ended_at"] and each.get("session_diff")]
-    latest = max(captures, key=lambda each: each["ended_at"] or "", default=None)
+    latest = _find_latest_capture(runs)
     if latest is None or (diff := latest["session_diff"]) is None:
         return
     if paths := diff.get("history_only"):
@@ -32,6 +32,26 @@ def note_reading(runs: Sequence[documents.Run]) -> None:
         )
     if "id" in diff:
         _remember(latest["session_id"], diff["id"])
+
+
+def warn_of_later_runs(client: Client, published: documents.Run) -> None:
+    """Warn if the run `published` has pushed a diff that another run changed after the user had read it."""
+    from oah.cli.repositories.session_change import list_recent_runs
+
+    read_id = find_read_diff(published["session_id"])
+    publication = published.get("publication")
+    if read_id is None or not (publication and publication["commit"]):
+        return
+    # A push changes the ID of a diff with files in `history_only`, so the run before the publication is compared.
+    runs = [each for each in list_recent_runs(client, published["session_id"]) if each["id"] != published["id"]]
+    latest = _find_latest_capture(runs)
+    if latest and (diff := latest["session_diff"]) and diff.get("id", read_id) != read_id:
+        print_warning("the published diff has changed since you read it (hint: --require-diff refuses such a diff)")
+
+
+def _find_latest_capture(runs: Sequence[documents.Run]) -> documents.Run | None:
+    captures = [each for each in runs if each["ended_at"] and each.get("session_diff")]
+    return max(captures, key=lambda each: each["ended_at"] or "", default=None)
 
 
 def _remember(session_id: str, diff_id: str) -> None:

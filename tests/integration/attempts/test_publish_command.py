@@ -36,7 +36,17 @@ def test_terminal_refuses_a_diff_until_it_has_been_read(site, call):
     assert (call("publish", "--title", "Mine").exit_code, site.server.changes()) == (0, {"app", "b"})
 
 
-@pytest.mark.parametrize(("options", "in_terminal"), [((), False), (("--any-diff",), True)])
-def test_script_and_any_diff_publish_the_current_files(site, call, options, in_terminal):
-    assert call("publish", "--title", "Mine", *options, in_terminal=in_terminal).exit_code == 0
-    assert site.server.changes() == {"app"}
+@pytest.mark.parametrize(
+    ("options", "in_terminal", "reads_again", "warns"),
+    [
+        pytest.param((), False, False, True, id="script"),
+        pytest.param((), False, True, False, id="script-after-reading"),
+        pytest.param(("--any-diff",), True, False, False, id="any-diff"),
+    ],
+)
+def test_script_and_any_diff_publish_the_current_files(site, call, options, in_terminal, reads_again, warns):
+    if reads_again:
+        call("diff")
+    published = call("publish", "--title", "Mine", *options, in_terminal=in_terminal)
+    assert (published.exit_code, site.server.changes()) == (0, {"app"})
+    assert ("changed since you read it" in published.stderr) == warns
