@@ -188,7 +188,6 @@ class MergePlan:
         )
         # The checkout can have renamed the files of the base, and those that an earlier apply has added.
         expected = {path for each in changes for path, (old, _) in each.items() if old}
-        expected.difference_update(path for path, (_, new) in changes[-2].items() if not new)
         expected.update(path for each in changes[:-1] for path, (_, new) in each.items() if new)
         if self.request.series != WHOLE:
             expected.update(self.trees.compare(self.base, self.files.tree))
