@@ -65,8 +65,10 @@ def test_reply_has_its_cost_its_pull_request_and_its_warnings():
     assert show(posts.write_end(run, "Done.", 0.126, CONSOLE)).splitlines() == [
         "Done.",
         "Warning: budget",
-        "<https://forge.example/1?a&gt;b%7Cc|Pull request> · Cost: $0.13 · "
-        f"<{CONSOLE}/console/#/sessions/ses_1|Console>",
+        (
+            "<https://forge.example/1?a&gt;b%7Cc|Pull request> · Cost: $0.13 · "
+            f"<{CONSOLE}/console/#/sessions/ses_1|Console>"
+        ),
     ]
 
 
