@@ -7,6 +7,7 @@ from typing import cast
 
 from oah.client import Client, documents
 from oah.core.dialogue.config.versions import is_older
+from oah.core.model.repositories.repository import GitRepository
 from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.model.slack import App, Thread
 from oah.core.policy.slack import posts
@@ -54,14 +55,24 @@ def verify_server(oah: Client, repositories: Iterable[str]) -> None:
     if identity["actor"].startswith("person:") or not {"read", "run"} <= set(identity["scopes"]):
         hint = "set OAH_API_KEY to the result of `oah key create --name slack --workspace WORKSPACE`"
         raise Forbidden("the bridge needs an API key with the scopes read and run", hint=hint)
-    stored = {each["name"] for each in oah.repositories()}
-    if missing := sorted(set(repositories) - stored):
-        hint = f"store it in the key's workspace with `oah repo add {missing[0]} URL`"
-        raise InvalidRequest(f"there is no repository {missing[0]}", hint=hint)
+    stored = {each["name"]: each for each in oah.repositories()}
+    for name in sorted(repositories):
+        _verify_repository(name, stored.get(name))
     workspace = oah.workspace(identity["workspace_id"] or "default")
     if not workspace["defaults"].get("agent"):
         hint = f"choose one with `oah workspace defaults {workspace['name']} --agent AGENT`"
         raise InvalidRequest(f"the workspace {workspace['name']} has no default agent", hint=hint)
+
+
+def _verify_repository(name: str, stored: documents.RepositoryOptions | None) -> None:
+    if stored is None:
+        hint = f"store it in the key's workspace with `oah repo add {name} URL`"
+        raise InvalidRequest(f"there is no repository {name}", hint=hint)
+    repository = GitRepository(url=stored["url"], secret=stored.get("secret"), api_secret=stored.get("api_secret"))
+    if repository.token_secret is None:
+        option = "--api-secret" if repository.address.is_ssh else "--secret"
+        hint = f"name the secret that holds it with `oah repo set {name} {option} SECRET`"
+        raise InvalidRequest(f"the repository {name} has no token for pull requests", hint=hint)
 
 
 def try_posts(slack: SlackApi, app: App, channel: str, console: str) -> None:

@@ -285,6 +285,17 @@ def test_wrong_setting_fails_the_start(team, spoil, message):
         team.build_bridge(**spoil(team) or {}).run()
 
 
+def test_check_needs_the_token_for_pull_requests(team):
+    rules, url = AccessRules(channels={CHANNEL: "shop"}), "git@git.example:team/shop.git"
+    team.admin.set_secret("GIT", "dummy-token", workspace=team.workspace)
+    team.admin.set_repository("shop", url, workspace=team.workspace, secret="GIT")
+    with pytest.raises(OahError, match="shop has no token") as refused:
+        team.build_bridge(rules=rules).check()
+    assert "--api-secret" in refused.value.hint
+    team.admin.set_repository("shop", url, workspace=team.workspace, secret="GIT", api_secret="GIT")
+    team.build_bridge(rules=rules).check()
+
+
 def test_check_posts_each_kind_and_reads_it_back_without_a_socket(team):
     team.build_bridge().check()
     [root] = [root for _, root in team.slack.messages]
