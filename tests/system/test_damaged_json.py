@@ -73,6 +73,7 @@ def populate(api, driver):
     watch = Watch(id="wat_1", workspace_id="default", name="app", project="p", since=PAST, cursor=PAST)
     thread = Thread(ref=ItemRef(ItemKind.ISSUE, 1), active=True)
     store.watch_threads.save_thread(store.watches.put_watch(watch, by="test"), thread)
+    client.create_session("shell", key="ticket", title="Ticket")
     client.create_mailbox("box")
     client.send_message("box", "hello")
     schedule = client.create_schedule("s", "0 3 * * *", run={"input": "x"}, session={"agent": "shell"})

@@ -807,12 +807,12 @@ def test_key_keeps_its_first_message_and_attachment_for_90_days(release, agent, 
             first = say(client, "first-message", attachments=[attachment], check=True)
             assert (datetime.now(UTC) - datetime.fromisoformat(client.run(first["id"])["created_at"])).days == 90
         with on_day(35, disk="disk-1", old=True) as client:
-            assert list_inputs(client) == []
+            assert list_inputs(client) == ["first-message"]
             say(client, "second-message", check=True)
         with on_day(40, disk="disk-1") as client:
             reject(client)
         with on_day(75, disk="disk-2") as client:
-            assert list_inputs(client) == ["second-message"]
+            assert list_inputs(client) == ["second-message", "first-message"]
             rewind(client)
             say(client, "third-message", check=True)
             reject(client)
