@@ -96,9 +96,8 @@ class Mentions:
         if message.timestamp in accepted:
             return "already accepted"
         messages = self._slack.read_thread(thread)
-        if (answer := prompts.read_answer(request)) and (
-            asked := posts.find_question_before(messages, message, self._app)
-        ):
+        answer = prompts.read_answer(request)
+        if answer is not None and (asked := posts.find_question_before(messages, message, self._app)):
             send_answer(oah, *asked, answer)
             return f"answers question {asked[1]} of {asked[0]}"
         if posts.mark_refusal(message.timestamp) in posts.list_own_marks(messages, self._app):

@@ -19,7 +19,7 @@ _ENTITIES = {"amp": "&", "lt": "<", "gt": ">"}
 _TEXT_KEYS = ("pretext", "title", "text", "value", "url")
 _NESTED_KEYS = ("text", "fields", "elements", "blocks")
 _STOP = re.compile(r"stop[.!]?", re.IGNORECASE)
-_ANSWER = re.compile(r"answer:?\s+(.+)", re.IGNORECASE | re.DOTALL)
+_ANSWER = re.compile(r"answer:?(?:\s+|$)(.*)", re.IGNORECASE | re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,6 +38,8 @@ def takes_text(question: Question) -> bool:
 
 def choose_answer(question: Question, text: str) -> tuple[str, str | None]:
     """Return the input for a person's answer, and the reason of a refusal. Raises InvalidRequest."""
+    if not text:
+        raise InvalidRequest("the answer is empty", hint="write: answer TEXT")
     reason = question.read_refusal(text)
     choice = question.plain_choice(approve=False) if reason else question.match_choice(text)
     if takes_text(question):

@@ -55,6 +55,7 @@ def test_only_an_apps_attachments_are_its_text(fields, text):
         ("Stop!", True, None),
         ("stop the server", False, None),
         ("Answer: a\nb", False, "a\nb"),
+        ("answer", False, ""),
         ("answers", False, None),
     ],
 )

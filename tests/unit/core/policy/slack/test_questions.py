@@ -57,6 +57,7 @@ def test_allowed_answer_is_passed_on(question, text, answer):
     ("question", "text", "error"),
     [
         (PERMISSION, "2", ("Slack cannot give that answer", "give it in the console")),
+        (PERMISSION, "", ("the answer is empty", "write: answer TEXT")),
         (LONG, "yes", ("Slack cannot give that answer", "give it in the console")),
         (FORM, "2", ("Slack cannot give that answer", "give it in the console")),
         (replace(PERMISSION, free=True), "sure", ("that is not one of the question's choices", None)),
