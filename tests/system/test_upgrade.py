@@ -38,7 +38,7 @@ from tests.support.harnesses.delegation import (
     start_worker,
 )
 from tests.support.harnesses.laptop import laptop as open_laptop
-from tests.support.harnesses.store_driver import RawDatabase
+from tests.support.harnesses.store_driver import RawDatabase, StoreDriver
 from tests.support.harnesses.traffic import under_load
 from tests.support.mocks.git_server import SSH, Server
 from tests.support.plugins.warm import warm
@@ -447,6 +447,24 @@ def test_requeued_runs_keep_their_settings_after_a_rollback(release, site, short
     with roll_back(site, release, short_tmp) as old:
         assert old.wait(unstarted["id"], timeout=180)["status"] == "completed"
         assert old.download_file(finished["session_id"], "log").split() == [b"interrupted", b"finished", b"unstarted"]
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_released_suspect_completes_and_a_persons_budget_is_kept_after_a_rollback(release, site, short_tmp):
+    start_worker(site)
+    site.worker.close()
+    run, driver = submit_with(site, "released"), StoreDriver(site.store, site.database_url)
+    for _ in range(2):
+        driver.start(run["session_id"])
+        driver.recover(driver.owner(run["session_id"]))
+    assert site.store.suspects.release_suspects("default", None, by="test") == 1
+    budget = site.client.set_budget("default", period="day", max_tokens=100, per_person=True)
+
+    with roll_back(site, release, short_tmp) as old:
+        assert old.wait(run["id"], timeout=180)["status"] == "completed"
+        assert old.download_file(run["session_id"], "log").split() == [b"released"]
+        old.set_budget("default", period="day", max_tokens=1000)
+    assert site.client.usage("default")["person_budget"] == budget["person_budget"] is not None
 
 
 @pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
