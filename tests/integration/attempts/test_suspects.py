@@ -62,3 +62,17 @@ def test_waiting_suspects_are_no_flood_and_one_command_releases_them(site, monke
     [late] = queue_lost_twice(site, 1, is_suspect=True)
     eventually(lambda: site.client.run(late)["wait_reason"].get("limited_by") == ["suspect"])
     site.client.cancel_many([late, *runs])
+
+
+def test_release_warns_about_a_misspelled_pool(site):
+    site.start_worker()
+    eventually(site.client.workers)
+
+    def release(*pool):
+        result = CliRunner().invoke(oah, ["resume", "suspects", *pool], env=site.command_env)
+        assert (result.exit_code, result.stdout) == (0, "0 suspect(s) released\n")
+        return result.stderr
+
+    assert release("defualt") == "warning: pool 'defualt' has no worker or autoscaler; check its name\n"
+    assert release("default") == ""
+    assert release() == ""

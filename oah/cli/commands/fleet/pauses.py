@@ -39,6 +39,11 @@ def _validate_target(kind: str, name: str | None) -> None:
         )
 
 
+def _warn_if_unknown(connection: Connection, pool: str) -> None:
+    if is_unknown_pool(connection, pool):
+        click.echo(f"warning: pool '{pool}' has no worker or autoscaler; check its name", err=True)
+
+
 @click.command()
 @click.argument("kind", metavar="KIND", type=_KINDS)
 @click.argument("name", required=False)
@@ -57,8 +62,8 @@ def pause(connection: Connection, /, kind: str, name: str | None, *, reason: str
         result: Mapping[str, object] = connection.client.pause_session(name or "")
     else:
         result = connection.client.pause(kind, name, reason=reason)
-    if kind == "pool" and is_unknown_pool(connection, name or ""):
-        click.echo(f"warning: pool '{name}' has no worker or autoscaler; check its name", err=True)
+    if kind == "pool":
+        _warn_if_unknown(connection, name or "")
     _print_result(result, f"{kind} {name} paused" if name else "all paused", as_json=as_json)
 
 
@@ -75,6 +80,8 @@ def resume(connection: Connection, /, kind: str, name: str | None, *, as_json: b
     """
     if kind == "suspects":
         released = connection.client.release_suspects(name)
+        if name and not released["runs"]:
+            _warn_if_unknown(connection, name)
         _print_result(released, f"{released['runs']} suspect(s) released", as_json=as_json)
         return
     _validate_target(kind, name)
