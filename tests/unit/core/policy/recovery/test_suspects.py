@@ -112,6 +112,12 @@ def test_lone_loss_of_a_last_attempt_makes_suspects_of_the_neighbours(fragile, o
     assert find_suspects(runs, (), LEASE) == suspects
 
 
+@pytest.mark.parametrize(("second", "is_neighbour"), [(107.5, True), (108, False)])
+def test_workers_leases_that_expire_within_a_quarter_of_a_lease_are_one_loss(second, is_neighbour):
+    runs = [lost("fragile", loss("w", 100), is_on_last_attempt=True), lost("other", loss("w", second))]
+    assert ("other" in find_suspects(runs, (), LEASE)) is is_neighbour
+
+
 @pytest.mark.parametrize(
     ("losses", "record", "expected"),
     [(0, None, False), (1, None, True), (1, {"suspect": True}, True), (2, {"suspect": False}, False)],

@@ -86,6 +86,7 @@ CASES = {
     "new file that a reset has left": (NEW_FILE, Checkout("a:0 n:1", untracked="n"), 0),
     "tracked file beside a leftover": (NEW_FILE, Checkout("a:1 n:1", untracked="n"), 1),
     "only new files and a reset": (["", "n:1"], Checkout("n:1", untracked="n"), 1),
+    "only new files, and others in their place": (["", "n:1"], Checkout("n:other", untracked="n"), 0),
     "both turns": (TWO_TURNS, Checkout("a:1 b:2"), 2),
     "second turn reset": (TWO_TURNS, Checkout("a:1 b:0"), 1),
     "first turn undone": (TWO_TURNS, Checkout("a:0 b:2"), 2),
