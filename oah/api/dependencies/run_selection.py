@@ -50,6 +50,7 @@ class RequeueFilterBody(Body):
     created_after: AwareDatetime | None = Field(default=None, description="Only include runs created after this time.")
     since: _Time | None = Field(default=None, description="Earliest time, or an age such as `2h`.")
     until: _Time | None = Field(default=None, description="Latest time, or an age such as `2h`.")
+    ended_since: _Time | None = Field(default=None, description="Finished at or after this time, or within this age.")
 
     @field_validator("status", mode="before")
     @classmethod

@@ -380,6 +380,7 @@ class RunSelection:
     matching: ListFilter | None = None
     key: str | None = None
     """A session key, which needs a `workspace_id`. It selects all sessions that have had it."""
+    ended_since: datetime | None = None
 
     def page(self, *, cursor: str | None, limit: int) -> RunFilter:
         """Return the request for one page of the selection."""
@@ -389,11 +390,10 @@ class RunSelection:
 
 @dataclass(frozen=True, slots=True)
 class RunFilter(RunSelection):
-    """One page of a selection of runs. `ended_since` leaves only the runs that have finished since then."""
+    """One page of a selection of runs."""
 
     cursor: str | None = None
     limit: int = 100
-    ended_since: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from oah.errors import InvalidRequest
 from oah.ports.store.protocol import RunStore
 from oah.ports.store.types import ListFilter, RunSelection
 
-_TIMES = ("created_after", "since", "until")
+_TIMES = ("created_after", "since", "until", "ended_since")
 _SHARED_FIELDS = frozenset(each.name for each in fields(ListFilter))
 
 

@@ -341,6 +341,19 @@ def test_job_stores_a_selection_where_no_release_ignores_a_part_of_it(api, selec
     assert deserialize_selection(stored).matching == ListFilter(**selection)
 
 
+@pytest.mark.parametrize(
+    ("since", "is_selected"), [(timedelta(hours=1), True), (datetime(2999, 1, 1, tzinfo=UTC), False)]
+)
+def test_requeue_selects_by_the_end_as_the_list_does(api, since, is_selected):
+    client = api.client()
+    client.cancel(client.submit(client.create_session("shell"), "work"))
+    selection = {"status": "cancelled", "ended_since": since}
+    assert len(client.runs(**selection)) == is_selected
+    assert client.requeue_many(filter=selection, dry_run=True)["total"] == is_selected
+    job = api.store.jobs.get_job(client.requeue_many(filter=selection)["job"]["id"], None)
+    assert deserialize_selection(job.arguments["runs"]).ended_since is not None
+
+
 def test_cancel_takes_the_selection_of_the_list(api):
     client = api.client()
     runs = [client.submit(client.create_session("shell", labels={"team": team}), "work")["id"] for team in "aab"]

@@ -51,6 +51,8 @@ def select_conditions(connection: Connection, where: RunSelection) -> list[Colum
         conditions.append(runs.c.session_id.in_(session_ids))
     if where.created_after is not None:
         conditions.append(runs.c.created_at > where.created_after)
+    if where.ended_since is not None:
+        conditions.append(runs.c.ended_at >= where.ended_since)
     if where.matching is None:
         return conditions
     others = [*conditions, runs.c.status.in_(where.status)] if where.status else conditions

@@ -53,7 +53,6 @@ from oah.ports.store.protocol import CancelReply
 from oah.services.monitoring import wait_reasons as explain
 from oah.services.runs import cancel
 from oah.services.runs.rewind import read_history
-from oah.services.runs.selection import parse_time
 
 router = APIRouter(prefix="/v1", tags=["runs"])
 
@@ -96,7 +95,7 @@ def list_runs(
     if caller.fence is not None:
         parent = resolve_parent(parent, caller.fence.run_id)
     given = {"workspace": workspace, "session": session, "parent": parent, "status": status, "error_code": error_code}
-    given |= {"recovery_state": recovery_state, "run_class": run_class, "key": key}
+    given |= {"recovery_state": recovery_state, "run_class": run_class, "key": key, "ended_since": ended_since}
     selection = replace(
         select_runs(state, caller, given),
         created_after=created_after,
@@ -107,8 +106,7 @@ def list_runs(
     history = None
     if key is not None and selection.workspace_id is not None:
         history = read_history(store, selection.workspace_id, key)
-    ended = parse_time("ended_since", ended_since, state.context.clock.now())
-    found = store.runs.list_runs(replace(selection.page(cursor=cursor, limit=limit), ended_since=ended))
+    found = store.runs.list_runs(selection.page(cursor=cursor, limit=limit))
     reasons = explain.get_wait_reasons(store.wait_reasons, store.steps, state.read_dispatch_state, found.items)
     agents = store.sessions.get_session_agents({run.session_id for run in found.items})
     items = (
