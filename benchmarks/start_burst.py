@@ -17,7 +17,7 @@ from benchmarks.previous_release import previous_source
 from benchmarks.report import Report, describe_machine, progress, table
 from oah.core.dialogue.profiles import PROFILES_DIR
 from tests.compatibility.versions import PREVIOUS
-from tests.support.servers.proxy import Proxy
+from tests.support.servers.proxy import Proxy, WholeReplies
 
 WORKERS, RUNS, ROUNDS = 8, 200, 3
 _CONNECTIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'"
@@ -32,13 +32,6 @@ class Setup:
 
     round_trip_ms: int = 0
     settings: Mapping[str, str] | None = None
-
-
-class _WholeReplies:
-    """Leaves the server's replies whole. The proxy delays each piece, and a reply has several messages."""
-
-    def feed(self, data: bytes) -> Iterator[tuple[bytes, bool]]:
-        yield data, False
 
 
 SETUPS = {
@@ -97,6 +90,6 @@ def _connect(deployment: Deployment, round_trip_ms: int) -> Iterator[str]:
         return
     parts = conninfo_to_dict(env.database)
     target = Path(f"{parts['host']}/.s.PGSQL.{parts.get('port') or 5432}")
-    with closing(Proxy(env.directory / ".s.PGSQL.5432", target, replies=_WholeReplies).start()) as proxy:
+    with closing(Proxy(env.directory / ".s.PGSQL.5432", target, replies=WholeReplies).start()) as proxy:
         proxy.delay(round_trip_ms / 2000)
         yield f"postgresql://{parts['user']}@/{parts['dbname']}?host={env.directory}"

@@ -2,14 +2,17 @@
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
 from oah.adapters.sql.postgres import connections, pool
 from oah.adapters.sql.postgres.database import PostgresDatabase
 from oah.errors import Unavailable
 from tests.support import eventually
+from tests.support.servers.proxy import Proxy, WholeReplies
 
 
 @pytest.fixture
@@ -50,6 +53,18 @@ def test_worker_shares_two_connections_until_it_has_a_reason_for_more(postgres_u
         assert len({each for [each] in threads.map(use_connections, [database] * 60, [1] * 60)}) <= 2
         monkeypatch.setattr(pool, reason, 1e-9)
         assert len(set(use_connections(database, 4))) == 4
+
+
+def test_worker_opens_more_connections_to_a_distant_server_in_its_first_burst(postgres_url, monkeypatch, short_tmp):
+    for name in ("STALL_SECONDS", "PATIENCE_SECONDS"):
+        monkeypatch.setattr(pool, name, 600)
+    parts = conninfo_to_dict(postgres_url)
+    socket = Path(f"{parts['host']}/.s.PGSQL.{parts.get('port') or 5432}")
+    url = f"postgresql://{parts['user']}@/{parts['dbname']}?host={short_tmp}"
+    with closing(Proxy(short_tmp / ".s.PGSQL.5432", socket, replies=WholeReplies).start()) as proxy:
+        proxy.delay(0.05)
+        with closing(PostgresDatabase(url, process="worker")) as database:
+            assert len(set(use_connections(database, 3))) == 3
 
 
 def test_refused_caller_gets_a_pooled_connection(limited):

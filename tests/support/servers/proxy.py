@@ -69,6 +69,13 @@ class Commits:
             yield message, message[:1] == b"C" and message[5:] == b"COMMIT\0"
 
 
+class WholeReplies:
+    """Parser that splits and counts nothing, so that a reply of several messages is delayed only once."""
+
+    def feed(self, data: bytes) -> Iterator[tuple[bytes, bool]]:
+        yield data, False
+
+
 class Loss(StrEnum):
     """How a lost reply looks to the client."""
 

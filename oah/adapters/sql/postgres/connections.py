@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from functools import cached_property
@@ -42,6 +43,7 @@ RESPONSE_MARGIN_SECONDS = 5
 UNLIMITED_SECONDS = 86_400
 STALE_AFTER_SECONDS = 2
 """A pooled connection that does not answer BEGIN within this time is replaced."""
+SAMPLED_ROUND_TRIPS = 32
 BEGIN = ("BEGIN ISOLATION LEVEL READ COMMITTED", "SHOW transaction_read_only")
 SERVER_SETTINGS = {
     "timezone": "UTC",
@@ -185,8 +187,10 @@ class BoundedConnection(psycopg.Connection[Any]):
 
     def _query(self, statements: bytes, timeout: float | None = None) -> list[bytes | None]:
         """Send statements without psycopg's implicit BEGIN, and return the first value of each result."""
+        sent_at = time.monotonic()
         self.pgconn.send_query(statements)
         results = self.wait(generators.execute(self.pgconn), timeout=timeout)
+        self.connector.record_round_trip(time.monotonic() - sent_at)
         if results[-1].status == ExecStatus.FATAL_ERROR:
             raise psycopg.OperationalError(results[-1].get_error_message())
         return [result.get_value(0, 0) if result.ntuples else None for result in results]
@@ -227,6 +231,7 @@ class Connector:
 
     def __init__(self, url: str, *, process: str | None = None) -> None:
         self.generation = 0
+        self._round_trips: deque[float] = deque(maxlen=SAMPLED_ROUND_TRIPS)
         self._application_name = "oah" if process is None else f"oah-{process}"
         url, self._password_file = split_password_file(url)
         self._info = parse_url(url)
@@ -239,6 +244,14 @@ class Connector:
         # A single host may be a pooler, which can announce an outdated role. BEGIN checks the role in any case.
         if not hosts or "," in hosts:
             self._info.setdefault("target_session_attrs", "read-write")
+
+    def record_round_trip(self, seconds: float) -> None:
+        """Record how long the server took to answer a trivial statement, such as BEGIN."""
+        self._round_trips.append(seconds)
+
+    def estimate_round_trip(self) -> float:
+        """Return the fastest recent round trip in seconds. The slower ones also waited for a CPU."""
+        return min(self._round_trips.copy(), default=0.0)
 
     def expire_connections(self, generation: int) -> None:
         """Make pooled hot-path connections fail their next BEGIN without waiting for the server.
