@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Mapping
 from typing import Any
 
 from oah.client import Client
 from oah.core.model.runs.question import question_from_dict
+from oah.core.model.slack import Thread
 from oah.core.policy.slack import posts
 from oah.core.policy.slack.questions import choose_answer
 from oah.errors import Conflict, NotFound, OahError
@@ -18,7 +18,6 @@ from oah.slack.web_api import SlackApi
 log = logging.getLogger(__name__)
 
 _OVER = "That question is no longer open."
-_KEPT_NOTES = 1_000
 
 
 def send_answer(oah: Client, run_id: str, number: int, text: str) -> None:
@@ -39,17 +38,13 @@ class Clicks:
     def __init__(self, slack: SlackApi, gate: Gate) -> None:
         self._slack = slack
         self._gate = gate
-        self._notes: dict[tuple[str, int], str] = {}
-        self._lock = threading.Lock()
 
-    def handle(self, click: Mapping[str, Any]) -> None:
+    def handle(self, thread: Thread, click: Mapping[str, Any]) -> None:
         """Answer with a button's choice, and replace the buttons with the result. Slack does not repeat a click."""
-        user, channel, message, action = (
-            click["user"]["id"],
-            click["channel"]["id"],
-            click["message"],
-            click["actions"][0],
-        )
+        channel = thread.channel
+        user = click["user"]["id"]
+        message = click["message"]
+        action = click["actions"][0]
         if (button := posts.read_button(action.get("value", ""))) is None:
             return
         try:
@@ -62,15 +57,13 @@ class Clicks:
             if not isinstance(error, Conflict):
                 return
             note = _OVER
-        note = self._keep_first_note(button[:2], note)
         try:
-            self._slack.update(channel, message["ts"], message["text"], posts.remove_buttons(message["blocks"], note))
+            if note != _OVER or self._has_buttons(thread, message["ts"]):
+                blocks = posts.remove_buttons(message["blocks"], note)
+                self._slack.update(channel, message["ts"], message["text"], blocks)
         except OahError as error:
             log.warning("cannot remove the buttons of %s: %s", button[0], error.message)
 
-    def _keep_first_note(self, question: tuple[str, int], note: str) -> str:
-        """Return a recent question's first note, so that a double click does not erase who has answered."""
-        with self._lock:
-            if len(self._notes) > _KEPT_NOTES:
-                del self._notes[next(iter(self._notes))]
-            return self._notes.setdefault(question, note)
+    def _has_buttons(self, thread: Thread, timestamp: str) -> bool:
+        """Read the post again. A late click carries an old copy, which lacks the note of who has answered."""
+        return any(each.timestamp == timestamp and each.has_buttons for each in self._slack.read_thread(thread))

@@ -135,4 +135,4 @@ class Bridge:
         envelope.acknowledge()
         if payload.get("type") == "block_actions" and (clicked := payload.get("message")):
             thread = Thread(payload["channel"]["id"], clicked.get("thread_ts") or clicked["ts"])
-            self._incoming.put(thread, partial(self._clicks.handle, payload))
+            self._incoming.put(thread, partial(self._clicks.handle, thread, payload))

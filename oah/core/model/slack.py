@@ -57,6 +57,7 @@ class Message:
     text: str = ""
     files: Sequence[File] = ()
     marks: Sequence[str] = ()
+    has_buttons: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -145,6 +145,7 @@ def test_buttons_and_answers_reach_only_their_own_question(team):
         slack.await_posts(root, END, 2)
         eventually(lambda: f"Name of {MEMBER} chose: Allow" in read_text(slack.list_posts(root, "q")[0]), within=60)
 
+    with team.serve():
         ask(team, root, number=2)
         slack.click(question, "Allow")
         assert team.await_private() == (MEMBER, "That question is no longer open.")

@@ -43,6 +43,7 @@ def read_message(document: Mapping[str, Any]) -> Message:
         text="\n".join(dict.fromkeys(filter(None, texts))),
         files=[*map(_read_file, document.get("files") or ())],
         marks=[str(each["block_id"]) for each in document.get("blocks") or () if "block_id" in each],
+        has_buttons=any(each.get("type") == "actions" for each in document.get("blocks") or ()),
     )
 
 
