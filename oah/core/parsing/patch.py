@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 ChangeKind = Literal["added", "deleted", "renamed", "modified"]
+DIFF_ID_PATTERN = r"^[0-9a-f]{16}$"
 _START = b"diff --git "
 _CONTEXT_LINES = 3
 _MAX_LINE_PAIRS = 1_000_000

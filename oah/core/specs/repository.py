@@ -18,6 +18,7 @@ from oah.core.model.repositories.repository import (
 from oah.core.model.sessions.session import is_secret_name
 from oah.core.model.storage.home import is_valid_git_ref
 from oah.core.parsing.git_url import name_or_url, parse_git_url
+from oah.core.parsing.patch import DIFF_ID_PATTERN
 from oah.core.specs.base import Body, Number
 from oah.core.specs.bounded import BoundedModel
 from oah.core.specs.hosts import HostList
@@ -213,7 +214,7 @@ class PublishFields(Body):
 class PublishBody(PublishFields):
     """A request to commit a session's changes and push its branch."""
 
-    require_diff: Annotated[str, Field(pattern=r"^[0-9a-f]{16}$")] | None = Field(
+    require_diff: Annotated[str, Field(pattern=DIFF_ID_PATTERN)] | None = Field(
         default=None,
         description="The `id` of the `session_diff` that was read. Any other fails with `publish_changed`.",
     )

@@ -36,6 +36,12 @@ def test_terminal_refuses_a_diff_until_it_has_been_read(site, call):
     assert (call("publish", "--title", "Mine").exit_code, site.server.changes()) == (0, {"app", "b"})
 
 
+@pytest.mark.parametrize("value", ["", "nope", "0123456789ABCDEF"])
+def test_malformed_diff_id_is_refused_with_its_source(site, call, value):
+    refused = call("publish", "--title", "Mine", "--require-diff", value, in_terminal=False)
+    assert (refused.exit_code, "session_diff.id" in refused.stderr, site.server.head()) == (2, True, None)
+
+
 @pytest.mark.parametrize(
     ("options", "in_terminal", "reads_again", "warns"),
     [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -18,7 +19,7 @@ from oah.cli.repositories.read_diffs import find_read_diff, forget_diff, note_re
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
 from oah.cli.tasks.task_choice import can_ask, choose_session, name_session, show_id
-from oah.core.parsing.patch import split_patch
+from oah.core.parsing.patch import DIFF_ID_PATTERN, split_patch
 from oah.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
@@ -174,13 +175,24 @@ def get_last_run_id(session: documents.Session) -> str:
     return last_run["id"] if last_run else ""
 
 
+def _validate_diff_id(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
+    if value is not None and not re.fullmatch(DIFF_ID_PATTERN, value):
+        raise click.BadParameter(f"{value!r} is not a diff's ID: use session_diff.id from `oah run show RUN --json`")
+    return value
+
+
 @click.command()
 @click.argument("session_id", metavar="SESSION")
 @click.option("--pr", "pull_request", is_flag=True, help="Also open or update the session's pull request.")
 @click.option("--title", help="Subject of the commit and title of the pull request.")
 @click.option("--body", help="Description of the pull request.")
 @click.option("--draft/--ready", default=None, help="Mark the pull request as a draft, or as ready for review.")
-@click.option("--require-diff", metavar="ID", help="Refuse any other diff than the session's diff with this ID.")
+@click.option(
+    "--require-diff",
+    metavar="ID",
+    callback=_validate_diff_id,
+    help="Refuse any other diff than the session's diff with this ID.",
+)
 @click.option("--any-diff", is_flag=True, help="Publish even if the diff is not the one that you last read.")
 @json_option
 @needs(Need.SESSION_WORKER)
