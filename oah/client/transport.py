@@ -288,6 +288,8 @@ class Transport:
         base, _, last = self.url.partition("#")[0].rstrip("/").rpartition("/")
         if isinstance(failure, RequestError) and last in ("console", "v1", "docs") and not base.endswith("/"):
             failure.hint = failure.hint or f"the API URL should probably be {mask_url(base)}, without /{last}"
+        if isinstance(failure, Unauthorized) and failure.hint:
+            failure.add_note(f"hint: {failure.hint}")  # A program's first error usually ends in a traceback.
         return failure
 
     def _build_url(self, path: str, params: Mapping[str, Any]) -> httpx.URL:
@@ -335,11 +337,13 @@ class Transport:
             hint = (
                 "the server's certificate is not trusted; check the host name, or set SSL_CERT_FILE to your CA's file"
             )
-        return Unavailable(
+        failure = Unavailable(
             f"no answer from {mask_url(self.url)}: {mask_text(str(error)) or type(error).__name__}",
             code="api_unreachable",
             hint=hint,
         )
+        failure.add_note(f"hint: {hint}")
+        return failure
 
 
 def _encode_request(body: Any, given: Mapping[str, str | UUID]) -> tuple[bytes | None, Mapping[str, str]]:

@@ -1,6 +1,7 @@
 """Test the client against a real API and scripted failures."""
 
 import threading
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 
@@ -199,7 +200,7 @@ def test_errors_are_typed(api):
         api.client("reader").submit(session, "x")
     with Client(api.url, "wrong") as stranger, pytest.raises(Unauthorized):
         stranger.runs()
-    with Client(api.url) as anonymous, pytest.raises(Unauthorized):
+    with Client(api.url) as anonymous, pytest.raises(Unauthorized, match="hint: set OAH_API_KEY"):
         anonymous.runs()
     api.store.off()
     with pytest.raises(Unavailable) as caught:
@@ -334,6 +335,7 @@ def test_connection_failure_raises_api_unreachable(pauses):
     assert caught.value.code == "api_unreachable"
     assert "127.0.0.1:9" in caught.value.message
     assert "oah up" in caught.value.hint
+    assert "oah up" in "".join(traceback.format_exception(caught.value))
 
 
 def test_the_key_is_sent_as_a_bearer_and_only_if_there_is_one(pauses):
