@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -45,6 +46,8 @@ class Predecessors:
         """
         ended = [WorkerId(each) for each, lock_id in history.items() if lock_id == self.lock_id]
         self.recover.recover_dead_workers(ended, by=self.worker_id)
+        with suppress(Unavailable):  # The reports also expire by themselves.
+            self.broker.expire_reports(ended)
         others = [WorkerId(each) for each in history if each not in ended]
         if wait := self._recover_silent(others):
             stopping.wait(wait.total_seconds())

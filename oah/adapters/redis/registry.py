@@ -75,6 +75,11 @@ class RedisRegistry:
         """Return the workers whose reports have expired."""
         return self._list_worker_ids(expired=True)
 
+    def expire_reports(self, workers: Sequence[WorkerId]) -> None:
+        """Delete the workers' reports, as their expiry would."""
+        if workers:
+            self._connection.execute([["DEL", self._connection.keys.name(keys.WORKER, each)] for each in workers])
+
     def deregister_worker(self, worker_id: WorkerId) -> None:
         """Remove a departed worker's keys and registry entry once it holds no leases.
 

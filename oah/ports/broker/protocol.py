@@ -310,6 +310,10 @@ class WorkerRegistry(Protocol):
         """Return the workers whose heartbeat has expired but that are still registered."""
         ...
 
+    def expire_reports(self, workers: Sequence[WorkerId]) -> None:
+        """End the heartbeats of workers that are known to be dead. They stay registered until the leader's cleanup."""
+        ...
+
     def deregister_worker(self, worker_id: WorkerId) -> None:
         """Remove a departed worker's report and lists. Its leases are left for recovery."""
         ...

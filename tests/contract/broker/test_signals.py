@@ -153,6 +153,13 @@ def test_reports_expire(broker: Broker) -> None:
     assert broker.list_workers() == []
 
 
+def test_report_of_a_dead_worker_expires_on_request(broker: Broker) -> None:
+    broker.heartbeat(report(), ttl=LONG)
+    broker.heartbeat(report(W2), ttl=LONG)
+    broker.expire_reports([W1, WorkerId("unknown")])
+    assert (broker.list_expired_workers(), [each.id for each in broker.list_workers()]) == ([W1], [W2])
+
+
 def test_deregistering_worker_keeps_its_leases(broker_driver: BrokerDriver) -> None:
     token = broker_driver.take()
     broker_driver.broker.notify_workers([W1])

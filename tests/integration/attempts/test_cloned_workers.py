@@ -72,3 +72,15 @@ def test_moved_disk_recovers_the_runs_of_a_silent_process_before_its_leases_expi
     start_copy(site, original, "worker")
     assert site.result(run)["status"] == "completed"
     assert site.client.run(run)["recovery"]["reason"] == "worker_restarted"
+
+
+@pytest.mark.parametrize("is_copy", [False, True], ids=["restart", "copy"])
+def test_only_a_restart_ends_the_heartbeat_of_the_earlier_process(site, is_copy):
+    broker = site.resources.broker
+    original = site.start_worker("original", name="worker", **OPTIONS)
+    [report] = eventually(lambda: broker.find_workers(original.id))
+    original.close()
+    broker.heartbeat(report, ttl=timedelta(hours=1))  # A killed process leaves its report behind.
+    later = start_copy(site, original, "worker") if is_copy else site.start_worker("original", name="worker", **OPTIONS)
+    assert site.run()["status"] == "completed"
+    assert {each.id for each in broker.list_workers()} - {later.id} == ({original.id} if is_copy else set())
