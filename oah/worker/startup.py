@@ -16,7 +16,7 @@ from oah.worker.state.provider_requests import deliver_spooled_usage
 
 log = logging.getLogger(__name__)
 _QUIET_SECONDS = 10
-"""How long the worker's retries at startup are logged as information, before they become warnings.
+"""How long the worker's retries at startup continue after one informational message, before each logs a warning.
 
 A worker that starts together with its server routinely waits for it.
 """
@@ -78,8 +78,10 @@ def _retry(operation: Callable[[], object], stopping: threading.Event) -> None:
         except OahError as error:
             if not error.retryable:
                 raise
-            level = logging.INFO if waited < _QUIET_SECONDS else logging.WARNING
-            log.log(level, "not ready yet; retrying in %.1f s: %s", wait, error)
+            if not waited:
+                log.info("not ready yet; retrying: %s", error)
+            elif waited >= _QUIET_SECONDS:
+                log.warning("not ready yet; retrying in %.1f s: %s", wait, error)
             stopping.wait(wait)
             waited += wait
             wait = STORE_BACKOFF.next_seconds(wait)
