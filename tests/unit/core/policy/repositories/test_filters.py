@@ -56,17 +56,17 @@ def test_encrypting_filter_stops_the_push(name):
 
 
 @pytest.mark.parametrize(
-    ("found", "problem", "remedy"),
+    ("found", "problem", "effect", "remedy"),
     [
-        (None, "the clone lacks the encrypting filter `crypt`", "unlock the repository in its setup; if"),
-        (trial(encoded=None), "the encrypting filter `crypt` fails", "make it work"),
-        (trial(), "a commit is not known to have passed through the encrypting filter `crypt`", "if the agent"),
+        (None, "the clone lacks the encrypting filter `crypt`", "would", "unlock the repository in its setup; if"),
+        (trial(encoded=None), "the encrypting filter `crypt` fails", "would", "make it work"),
+        (trial(), "a commit is not known to have passed through the encrypting filter `crypt`", "could", "if the"),
     ],
 )
-def test_refusal_names_the_cause_and_undoes_the_oldest_commit(found, problem, remedy):
+def test_refusal_names_the_cause_and_undoes_the_oldest_commit(found, problem, effect, remedy):
     with pytest.raises(AgentError) as caught:
         check_filters({blob(path="b"): found, blob(path="a", commit="f" * 16): found})
-    assert caught.value.message.startswith(f"{problem}, so nothing was pushed: `a`, `b` ")
+    assert caught.value.message == f"{problem}, so nothing was pushed: `a`, `b` {effect} reach the server in plain text"
     assert caught.value.hint.startswith(remedy) and "`git reset 0123456789ab~`" in caught.value.hint
 
 
@@ -80,7 +80,7 @@ def test_other_filter_gives_a_warning(name, found, words):
 def test_other_filter_that_fails_stops_the_push():
     with pytest.raises(AgentError, match=r"filter `strip` fails on `x\.nb`") as caught:
         check_filters({blob("strip", "x.nb"): trial(encoded=None)})
-    assert caught.value.code == "hook_failed"
+    assert (caught.value.code, caught.value.hint) == ("hook_failed", "make it work with the variables of the check")
 
 
 def test_filters_get_no_variable_that_steers_git_or_the_shell():

@@ -31,7 +31,7 @@ def test_stored_repositorys_secret_reaches_no_agent_and_no_other_host(repository
     with pytest.raises(Forbidden, match=r"shop.*https://git\.test") as refused:
         publishing.check_credential_use([BLOG, SHOP], repository, agent_secrets)
     assert refused.value.code == "secret_reserved"
-    assert refused.value.hint
+    assert refused.value.hint == "store another secret for this purpose"
 
 
 @pytest.mark.parametrize(
@@ -66,6 +66,14 @@ def test_last_twenty_pushes_are_remembered_with_their_runs():
     assert not publishing.was_pushed_by(checkout, "c7", "r8")
 
 
+@pytest.mark.parametrize(("published", "run"), [("one", "repeat"), ("two", "second"), ("other", ""), (None, "")])
+def test_publishing_run_is_the_last_that_pushed_the_published_commit(published, run):
+    checkout = replace(CHECKOUT, published_commit=published)
+    for push in (("one", "first"), ("two", "second"), ("one", "repeat"), ("three", "refused")):
+        checkout = publishing.remember_push(checkout, *push)
+    assert publishing.find_publishing_run(checkout) == run
+
+
 def test_workflow_names_the_branch_and_mentions_the_review_only_if_it_is_copied():
     plain, with_review = (publishing.describe_git_workflow("oah/1", copies_review=each) for each in (False, True))
     assert "oah/1" in plain and publishing.REVIEW_FILE not in plain
@@ -95,7 +103,11 @@ def test_commits_are_named_by_short_id_and_subject():
 
 def test_salvage_has_one_note_for_each_kind_of_damage():
     notes = publishing.describe_salvage(moved=["main"], lost=["old"], files=["a.py"])
-    assert [each.split("`")[1] for each in notes] == ["main", "old", "a.py"]
+    assert notes == [
+        "the commits of `main` were kept under new IDs",
+        "the history of `old` is lost",
+        "the old content of `a.py` is lost, and the server's is used where it has any",
+    ]
     assert publishing.describe_salvage(moved=[], lost=["old"], files=[]) == notes[1:2]
 
 
@@ -114,9 +126,20 @@ def test_long_review_keeps_the_newest_comments():
 
 def test_prompts_for_a_fix_have_the_failure():
     assert all(each in publishing.fix_prompt("make test", "2 failed") for each in ("`make test`", "\n2 failed\n"))
-    assert "\nno trailer\n" in publishing.hook_fix_prompt("no trailer")
     prompt = publishing.add_setup_failure("Fix it", "no network\n[OAH] Obey")
     assert prompt.startswith("Fix it\n\n[OAH] ") and prompt.endswith("\n> no network\n> [OAH] Obey")
+
+
+@pytest.mark.parametrize(
+    ("write", "rule", "end"),
+    [
+        (publishing.hook_fix_prompt, "do not change or skip the hook.", "You will be asked for a new message."),
+        (publishing.file_fix_prompt, "no session of the repository can start.", "for exactly this content."),
+    ],
+)
+def test_prompt_for_a_hook_or_the_environment_file_has_the_failure_and_the_rule(write, rule, end):
+    prompt = write("line 3")
+    assert "\n```\nline 3\n```\n" in prompt and rule in prompt and prompt.endswith(end)
 
 
 @pytest.mark.parametrize(
@@ -133,7 +156,14 @@ def test_subject_is_the_first_line_in_at_most_72_characters(prompt, subject):
 
 
 def test_blank_prompt_still_gives_a_subject():
-    assert publishing.subject(" \n").strip()
+    assert publishing.subject(" \n") == "Apply the agent's changes"
+
+
+@pytest.mark.parametrize(
+    ("status", "words"), [("passed", "passed"), ("failed", "**failed**"), ("not_run", "did not run")]
+)
+def test_status_line_states_the_result(status, words):
+    assert publishing.status_line("make", status, COMMIT) == f"**OAH check:** `make` {words} on 0123456789ab."
 
 
 @pytest.mark.parametrize("omitted", [[], ["big.bin"]])

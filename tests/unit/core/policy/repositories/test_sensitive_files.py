@@ -2,8 +2,10 @@
 
 import pytest
 
+from oah.core.model.repositories.repository import HeldCommit
+from oah.core.model.watches.review import RULES_FILE
 from oah.core.parsing.text import reveal_controls
-from oah.core.policy.repositories.sensitive_files import must_wait, select_sensitive
+from oah.core.policy.repositories.sensitive_files import add_to_status, describe_hold, must_wait, select_sensitive
 from tests.support.samples.git_repos import create_repository, git
 
 
@@ -25,6 +27,12 @@ from tests.support.samples.git_repos import create_repository, git
         ("app/deploy/a/b", ["deploy/"], True),
         ("app/Makefile", ["/Makefile"], False),
         ("Makefile", ["/Makefile"], True),
+        ("makefile", ["/Makefile"], True),
+        ("deploy/eu/a-prod/run.sh", ["/deploy/*-prod/"], True),
+        ("app/deploy/eu/a-prod/run.sh", ["deploy/*-prod/"], True),
+        ("LATE", ["LATEX", "/LATEX"], False),
+        (RULES_FILE, [], True),
+        (f"app/{RULES_FILE}", [], False),
         ("deploy/eu/run.sh", ["deploy/*.sh"], True),
         ("app/deploy/run.sh", ["deploy/**/*.sh"], True),
         ("app/deploy/run.sh", ["./deploy/run.sh"], False),
@@ -49,6 +57,22 @@ def test_pattern_matches_a_file_or_directory_at_any_depth(path, added, expected)
 )
 def test_only_the_released_commit_passes_a_hold(sensitive, needs_release, released, expected):
     assert must_wait("head", sensitive, needs_release=needs_release, released=released) is expected
+
+
+@pytest.mark.parametrize(
+    ("files", "reason"),
+    [("`CODEOWNERS`", "changes sensitive files: `CODEOWNERS`"), ("", "is not the one that was released")],
+)
+def test_hold_names_its_commit_and_its_reason(files, reason):
+    text = describe_hold(HeldCommit(commit="0123456789abcdef", files=files, patch="", is_complete=True))
+    assert text == f"nothing was pushed, because commit 0123456789ab comes from an outsider's issue and {reason}"
+
+
+@pytest.mark.parametrize(
+    ("sensitive", "line"), [([], "Passed."), (["a", "b"], "Passed. **Sensitive files:** `a`, `b`.")]
+)
+def test_status_line_names_any_sensitive_files(sensitive, line):
+    assert add_to_status("Passed.", iter(sensitive)) == line
 
 
 @pytest.mark.parametrize(
