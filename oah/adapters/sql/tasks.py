@@ -23,12 +23,12 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.runs.report import report_from_dict
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.step import StepKind
-from oah.core.model.sessions.session import SessionState
+from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.stored import Shape, list_fields
 from oah.core.model.watches.watch import read_pull_request_number
 from oah.ports.store.changes import PullRequestKey
 
-_RUN_COLUMNS = ("id", "status", "created_at", "actor", "error_code", "error_message", "report")
+_RUN_COLUMNS = ("id", "status", "created_at", "ended_at", "actor", "error_code", "error_message", "report")
 _CONFLICT = {"conflict": True}
 _CHECKS = Document(pull_requests.c.checks, Shape({*list_fields(CheckCounts), *_CONFLICT}))
 _OUTPUT_END_CHARACTERS = 200
@@ -43,7 +43,8 @@ class TaskRepository(Repository):
             rows = connection.execute(select(*pick_columns(sessions, SESSION_COLUMNS), *_select_runs()).where(chosen))
             found = decode_readable(lambda row: (session_from_row(row[: len(SESSION_COLUMNS)]), row), rows)
             run_ids = {each for _, row in found for each in (row.active, row.last, row.captured, row.published) if each}
-            briefs = _read_briefs(connection, run_ids)
+            named = {session.id: run_id for session, _ in found if (run_id := _find_approval_run(session))}
+            briefs = _read_briefs(connection, run_ids.union(named.values()))
             waiting = [each.id for each in briefs.values() if each.status is RunStatus.WAITING_TOOL]
             questions = _read_questions(connection, waiting)
         return {
@@ -54,6 +55,7 @@ class TaskRepository(Repository):
                 last=briefs.get(row.last),
                 captured=briefs.get(row.captured),
                 published=briefs.get(row.published),
+                approval_run=briefs.get(named[session.id]) if session.id in named else None,
                 question=questions.get(row.active),
             )
             for session, row in found
@@ -117,6 +119,11 @@ def list_describing_runs(connection: Connection, run_ids: Collection[str]) -> se
     return kept.intersection(run_ids)
 
 
+def _find_approval_run(session: Session) -> RunId | None:
+    approval = session.checkout.approval if session.checkout else None
+    return None if approval is None else RunId(approval.run_id)
+
+
 def _select_first(column: ColumnElement[Any]) -> Select[Any]:
     return select(column).where(runs.c.session_id == sessions.c.id).order_by(runs.c.created_at, runs.c.id).limit(1)
 
@@ -172,6 +179,7 @@ def _brief_from_row(row: Row[Any]) -> RunBrief:
         id=row.id,
         status=RunStatus(row.status),
         created_at=to_datetime(row.created_at),
+        ended_at=None if row.ended_at is None else to_datetime(row.ended_at),
         actor=row.actor,
         error_code=row.error_code,
         error_message=row.error_message,

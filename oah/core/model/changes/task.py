@@ -56,6 +56,7 @@ class RunBrief:
     id: RunId
     status: RunStatus
     created_at: datetime
+    ended_at: datetime | None = None
     actor: str | None = None
     error_code: str | None = None
     error_message: str | None = None
@@ -72,6 +73,7 @@ class Work:
         last: The newest run.
         captured: The newest run that has captured the session's diff.
         published: The newest run that has completed a publication.
+        approval_run: The run that the checkout's `Approval` names.
         question: The text for which the active run awaits an answer.
     """
 
@@ -81,6 +83,7 @@ class Work:
     last: RunBrief | None = None
     captured: RunBrief | None = None
     published: RunBrief | None = None
+    approval_run: RunBrief | None = None
     question: str | None = None
 
 

@@ -91,10 +91,12 @@ def has_preview(work: Work | None, *, for_schedule: bool = False) -> bool:
     if approval is not None and approval.scope in (("all", "schedule") if for_schedule else ("all",)):
         if is_in_change or captured is None or captured.id <= approval.run_id:  # IDs sort by time.
             return False
+        if _have_same_work(captured, work.approval_run):
+            return False
         approval = None  # A worker of release 0.10.0 has run since.
     if approval is None and captured is None:
         return is_in_change
-    if captured is None or (approval is not None and approval.run_id != captured.id):
+    if captured is None or (approval is not None and approval.run_id != captured.id and not _is_outdated(work)):
         return True  # A lost worker captures nothing.
     if (approval is None and _is_repair(captured)) or (captured.diff is not None and captured.diff.is_pushed):
         return False
@@ -117,6 +119,25 @@ def _outranks_repair(work: Work) -> bool:
     """Return whether the row shows a script's own run and diff, even after a repair in another session."""
     has_failed = work.last is not None and work.last.status in _UNSUCCESSFUL
     return is_open(work) and is_script(work.session) and (has_failed or has_preview(work))
+
+
+def _is_outdated(work: Work) -> bool:
+    """Return whether a run has completed without updating the approval, as release 0.10.0 does outside a change.
+
+    The runs' ends decide, because a requeue puts runs out of the order of their IDs.
+    """
+    ended_at = work.approval_run.ended_at if work.approval_run else None
+    if ended_at is None or read_mark(work.session) is not None:
+        return False
+    completed = (each for each in (work.captured, work.published) if each and each.status is RunStatus.COMPLETED)
+    return any(each.ended_at is not None and each.ended_at > ended_at for each in completed)
+
+
+def _have_same_work(run: RunBrief, other: RunBrief | None) -> bool:
+    """Return whether two runs are known to have left the same files and commits."""
+    if other is None or run.diff is None or other.diff is None or None in (run.diff.digest, run.diff.head):
+        return False
+    return (run.diff.digest, run.diff.head) == (other.diff.digest, other.diff.head)
 
 
 def _is_repair(run: RunBrief) -> bool:

@@ -50,6 +50,44 @@ def test_preview_is_work_without_an_approval_that_the_server_lacks(approval, cap
     assert has_preview(work(approval, captured)) is expected
 
 
+def ended(brief, day, status=RunStatus.COMPLETED):
+    return replace(brief, ended_at=day and datetime(2026, 1, day, tzinfo=UTC), status=status)
+
+
+@pytest.mark.parametrize(
+    ("held_day", "published_day", "captured", "expected"),
+    [
+        pytest.param(2, 3, ended(run("published"), 3), False, id="published-since"),
+        pytest.param(2, 1, ended(run("later", digest="published"), 3), False, id="undone-since"),
+        pytest.param(2, 3, ended(run("later", digest="published"), 4, RunStatus.FAILED), False, id="failed-later"),
+        pytest.param(2, 3, ended(run("later"), 4), True, id="changed-again"),
+        pytest.param(2, 1, ended(run("later", actor="watch:shop"), 3), True, id="repair-has-not-pushed-it"),
+        pytest.param(2, 1, ended(run("published"), 1), True, id="lost-after-the-publication"),
+        pytest.param(2, 2, ended(run("published"), 2), True, id="order-is-unknown"),
+        pytest.param(None, 3, ended(run("published"), 3), True, id="waits-for-another-attempt"),
+        pytest.param(2, 1, ended(run("early", is_pushed=True), 3, RunStatus.CANCELLED), True, id="requeue-cancelled"),
+    ],
+)
+def test_diff_decides_once_an_earlier_release_has_completed_a_later_run(held_day, published_day, captured, expected):
+    runs = {"approval_run": ended(run("last"), held_day), "published": ended(run("published"), published_day)}
+    assert has_preview(replace(work(HELD, captured), **runs)) is expected
+
+
+@pytest.mark.parametrize(
+    ("approved", "later", "expected"),
+    [
+        pytest.param({"digest": "a", "head": "1"}, {"digest": "a", "head": "1"}, False, id="unchanged"),
+        pytest.param({"digest": "a", "head": "1"}, {"digest": "b", "head": "1"}, True, id="other-files"),
+        pytest.param({"digest": "a", "head": "1"}, {"digest": "a", "head": "2"}, True, id="other-commits"),
+        pytest.param({"digest": None, "head": "1"}, {"digest": None, "head": "1"}, True, id="unknown-files"),
+        pytest.param({"digest": "a"}, {"digest": "a"}, True, id="unknown-commits"),
+    ],
+)
+def test_approval_outlasts_an_earlier_releases_run_that_changes_nothing(approved, later, expected):
+    found = replace(work(APPROVED, run("later", **later)), approval_run=run("last", **approved))
+    assert has_preview(found) is expected
+
+
 @pytest.mark.parametrize("is_watched", [True, False])
 def test_task_says_that_repairs_wait(is_watched):
     task = describe_task(work(HELD, run("last")), PullRequestRecord(url="url", is_watched=is_watched))
