@@ -24,6 +24,7 @@ from oah.errors import OahError
 from oah.services.maintenance.erasure import Eraser
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import RELEASES, run_cli, short_directory
+from tests.compatibility.stored_watch import install_profile
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
 from tests.support.agents import acp_agent, continuing_agent, real_agents
 from tests.support.agents.scripted_agent import reply
@@ -37,6 +38,7 @@ from tests.support.harnesses.delegation import (
     start_lead,
     start_worker,
 )
+from tests.support.harnesses.held_work import PATIENT, HeldWork
 from tests.support.harnesses.laptop import laptop as open_laptop
 from tests.support.harnesses.store_driver import RawDatabase, StoreDriver
 from tests.support.harnesses.traffic import under_load
@@ -713,6 +715,92 @@ def test_script_for_a_release_keeps_working(release, server, gitea, short_tmp):
             with short_directory() as cwd:
                 done = subprocess.run(script, cwd=cwd, env=env, capture_output=True, text=True)
             assert done.returncode == 0, f"with the client in {client}: {done.stderr}"
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_held_work_stays_back_until_it_is_published_after_a_rollback(release, gitea, redis7_server, short_tmp):
+    """Of each kind of held work, the release publishes one, and the other waits for the next upgrade."""
+
+    def deploy(*, old):
+        for name in ("worker-1", "controller", "api"):
+            fleet.kill(name, signal.SIGTERM, reap=120)
+        shutil.rmtree(disk)
+        shutil.copytree(short_tmp / "d/agents.d", disk / "agents.d")
+        releases.old = old
+        for name in ("api", "controller", "worker-1"):
+            fleet.restart(name)
+        fleet.wait_ready(within=180)
+
+    def hold_each_kind(suffix):
+        return (
+            shop.hold_for_a_writer(f"task-sensitive-{suffix}"),
+            shop.keep_after_a_conflict(f"conflict-{suffix}"),
+            shop.keep_after_a_cancel(f"cancel-{suffix}"),
+            shop.queue_with_a_named_diff(f"named-{suffix}"),
+            shop.hold_for_the_owner(f"task-preview-{suffix}"),
+        )
+
+    def run_without_a_push(sensitive, conflict, cancel, named, _):
+        assert shop.publish(sensitive.session) == "publish_held"
+        assert shop.publish(conflict.session) == "publish_conflict"
+        fleet.client.resume_session(named.session)
+        assert shop.wait(named.run)["error"]["code"] == "restriction_unknown"
+        for each in (conflict, cancel, named):
+            shop.run(each.session, f"grep {each.name} {each.name}")
+
+    def publish_on_purpose(sensitive, conflict, cancel):
+        assert shop.wait(shop.request(sensitive.number, f"push {sensitive.commit}"))["error"] is None
+        merge = f"git -c user.name=a -c user.email=a@a.test merge -X ours --no-edit origin/oah/{conflict.session}"
+        shop.run(conflict.session, merge, publish={})
+        assert shop.publish(cancel.session) is None
+
+    redis7_server.reset()
+    disk = short_tmp / "w"
+    for directory in (short_tmp / "d", disk):
+        (directory / "agents.d").mkdir(parents=True)
+        install_profile(directory)
+    env = {"OAH_SECRETS_KEY": "dummy-" * 8, "OAH_WORKER__REPOSITORIES": gitea.url, "OAH_WATCH__POLL_SECONDS": "1"}
+    env |= {"OAH_HOMES_MODE": "archived", "OAH_BLOBS_DIR": str(short_tmp / "b"), "OAH_WORKER__PRESSURE__LOAD": "0"}
+    options = {"workers": 1, "lease_seconds": 30, "ready_within": 180, "own": {"worker-1": {"OAH_DATA_DIR": str(disk)}}}
+    releases = Releases(release)
+    releases.old = False
+    with Fleet(short_tmp / "d", redis_url=redis7_server.url, env=env, starter=releases, **options) as fleet:
+        shop = HeldWork(fleet.client, gitea)
+        early, late = hold_each_kind("early"), hold_each_kind("late")
+        (*_, named, preview), (*_, late_named, paused) = early, late
+        works = {*early, *late}
+        for each in (preview, paused):
+            shop.comment(each.number, "Write task-second")
+            shop.read_comment(each.number, "nobody has asked to publish")
+        # The upgrade guide's steps: find the previews, and pause a session whose preview must stay.
+        tasks = {each["id"]: each["task"] for each in fleet.client.sessions(state="open", tasks=True)}
+        assert [tasks[each.session]["state"] for each in (preview, paused)] == ["ready", "ready"]
+        fleet.client.pause_session(paused.session)
+        assert shop.list_pushed(works) == set()
+
+        deploy(old=True)
+        eventually(lambda: shop.list_pushed(works), **PATIENT, description="the release to push the preview")
+        eventually(lambda: fleet.client.session_queue(paused.session), **PATIENT, description="the request's run")
+        run_without_a_push(*early)
+        run_without_a_push(*late)
+        assert shop.list_pushed(works) == {preview}
+        publish_on_purpose(*early[:3])
+        assert shop.publish(named.session) is None
+        assert shop.list_pushed(works) == set(early)
+
+        deploy(old=False)
+        assert shop.wait(shop.request(preview.number, "Write task-third"))["error"] is None
+        [waiting] = fleet.client.session_queue(paused.session)
+        fleet.client.resume_session(paused.session)
+        assert shop.wait(waiting["id"])["error"]["code"] == "publish_unapproved"
+        assert shop.list_pushed(works) == set(early)
+        publish_on_purpose(*late[:3])
+        fleet.client.requeue(late_named.run)
+        assert shop.wait(late_named.run)["error"] is None
+        assert shop.publish(paused.session) is None
+        eventually(lambda: "task-second" in shop.repo.changes(paused.session), **PATIENT, description="the request")
+        assert [each for each in works if not shop.is_on_its_branch(each)] == []
 
 
 @pytest.mark.parametrize("agent", ["claude-code-direct", "codex-direct"])
