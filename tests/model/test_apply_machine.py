@@ -8,7 +8,8 @@ checks only count facts:
 - The command in the report gives the other result.
 
 Unless work comes again, the result must also be what plain `git merge` gives after a merge of the last applied version.
-A commit that both sides share may edit applied work. Unless that file had a conflict, such an edit counts as applied.
+A commit that both sides share may edit applied work. Unless that file had a conflict, such an edit counts as applied,
+and a rebase that repeats the replaced lines does not make them new work.
 """
 
 import random
@@ -151,8 +152,13 @@ class Machine:
 
     def apply(self):
         files, before = read_files(self.owner.cwd), read_facts(self.owner)
-        earlier = [self.find_applied()] if self.last else []
-        theirs = self.oracle.commit(self.agent, *self.list_parents(self.agent), *earlier)
+        parents = self.list_parents(self.agent)
+        theirs = version = self.oracle.commit(self.agent, *parents)
+        earlier = []
+        if self.last:
+            applied, theirs = self.absorb_edits(version)
+            earlier = [applied]
+            version, theirs = (self.oracle.copy(each, *parents, applied) for each in (version, theirs))
         ours = self.oracle.commit(self.owner, *self.list_parents(self.owner), *earlier)
         report = self.merge(MergeStart.COUNTED)
         after = read_files(self.owner.cwd)
@@ -162,7 +168,7 @@ class Machine:
             assert omit_displaced(normalize(after)) == omit_displaced(normalize(expected))
         self.check_report(report, before)
         self.check_commands(report, before)
-        self.last, self.applied_facts = theirs, {*self.added, *((fact,) for fact in self.removed)}
+        self.last, self.applied_facts = version, {*self.added, *((fact,) for fact in self.removed)}
         self.conflicted |= report.conflicts
         self.resolve(self.owner)
 
@@ -232,8 +238,8 @@ class Machine:
         with open_checkout(self.owner.cwd) as checkout:
             checkout.undo(None)
 
-    def find_applied(self):
-        return self.last
+    def absorb_edits(self, newest):
+        return self.last, newest
 
 
 def omit_displaced(files):
@@ -256,11 +262,12 @@ class UserMachine(Machine):
         return self.added.keys() & has, self.removed.keys() - has
 
     def list_parents(self, side):
-        return side.shell("git rev-parse HEAD").split()
+        """The checkout descends from the session's base, even if its owner has dropped that commit."""
+        return [*side.shell("git rev-parse HEAD").split(), self.session.summary.base]
 
-    def find_applied(self):
+    def absorb_edits(self, newest):
         shared = self.owner.shell("git merge-base HEAD oah/ses_1").strip()
-        return self.oracle.absorb(self.last, shared, self.conflicted)
+        return self.oracle.absorb(self.last, newest, shared, self.conflicted)
 
     def merge(self, start):
         report = self.session.apply(start=start)

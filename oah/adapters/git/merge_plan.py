@@ -237,8 +237,8 @@ class MergePlan:
             last = self._get_change(self.records[-1]) if self.records else None
             earlier = (last, self._omit_forbidden(self._builder.build(last))) if last else None
             conflicts = {path for each in self.records for path in each.conflicts}
-            bases = self._builder.find_merge_bases(newest, earlier, conflicts)
-            return self.files.merge(bases, newest.tree, self.request.labels)
+            bases, theirs = self._builder.prepare_merge(newest, earlier, conflicts)
+            return self.files.merge(bases, theirs, self.request.labels)
         versions = [self._omit_forbidden(Version(self.base, each)).tree for each in self.versions[first:]]
         return replay(self.trees, versions, self.files.tree, newest.tree, self.files.renames, self.request.labels)
 

@@ -105,36 +105,45 @@ class Versions:
         sides = self._trees.compare(base, tree).items()
         return Version(*(self._trees.edit(self.base, {path: each[side] for path, each in sides}) for side in (0, 1)))
 
-    def find_merge_bases(
+    def prepare_merge(
         self, newest: Version, applied: tuple[SessionPatch, Version] | None, conflicts: Collection[str]
-    ) -> list[str]:
-        """Return the bases that `git merge` would use if each version were a commit, and the checkout had merged one.
+    ) -> tuple[list[str], str]:
+        """Return the bases and the tree to merge, as if each version were a commit and the checkout had merged one.
 
         The checkout always counts as descending from the session's base. Otherwise a session that started on another
         branch would bring that branch along. `conflicts` has the files in which the applies have left a conflict.
         """
+        tree = newest.tree
         if self._newest.base not in self._commits:
-            return [applied[1].tree if applied else self.base]
+            return [applied[1].tree if applied else self.base], tree
         shared = [self._commits[self._newest.base]]
         if applied is not None:
             parents = self._list_parents(applied[0]) or shared
-            shared.append(self._trees.commit(self._absorb_edits(applied[1].tree, parents, conflicts), parents))
-        theirs = self._trees.commit(newest.tree, [*self._list_parents(self._newest), *shared])
-        return self._trees.find_merge_bases(theirs, [*filter(None, [self._commits.get("HEAD")]), *shared])
+            start, tree = self._absorb_edits(applied[1].tree, tree, parents, conflicts)
+            shared.append(self._trees.commit(start, parents))
+        theirs = self._trees.commit(tree, [*self._list_parents(self._newest), *shared])
+        return self._trees.find_merge_bases(theirs, [*filter(None, [self._commits.get("HEAD")]), *shared]), tree
 
-    def _absorb_edits(self, applied: str, parents: Sequence[str], conflicts: Collection[str]) -> str:
-        """Return an applied tree with the edits of it that the session has taken from the checkout, as by a rebase.
+    def _absorb_edits(
+        self, applied: str, newest: str, parents: Sequence[str], conflicts: Collection[str]
+    ) -> tuple[str, str]:
+        """Return the applied and the newest tree, with the checkout's edits of applied work that both sides now share.
 
         A shared commit that conflicts with a version which merged cleanly was made from that version. It therefore
-        wins, as it would if that version were its ancestor.
+        wins, as it would if that version were its ancestor. A rebase onto that commit can repeat the replaced lines.
+        They are not new work, so the commit wins over them too.
         """
         if not (self._newest.head in self._commits and "HEAD" in self._commits):
-            return applied
+            return applied, newest
         shared = self._trees.find_merge_bases(self._commits[self._newest.head], [self._commits["HEAD"]])[:1]
         if not shared or not (bases := self._trees.find_merge_bases(shared[0], parents)) or bases == shared:
-            return applied
-        merged = self._trees.settle(bases, applied, shared[0], "theirs")
-        return self._trees.take(applied, merged.tree, merged.conflicts.difference(conflicts))
+            return applied, newest
+        edited = self._trees.settle(bases, applied, shared[0], "theirs")
+        if not (paths := edited.conflicts.difference(conflicts)):
+            return applied, newest
+        repeated = self._trees.settle(bases, applied, shared[0], "ours")
+        new_work = self._trees.settle([repeated.tree], edited.tree, newest, "theirs")
+        return self._trees.take(applied, edited.tree, paths), self._trees.take(newest, new_work.tree, paths)
 
     def _list_parents(self, change: SessionPatch) -> list[str]:
         names = (change.head, change.base) if change.base in self._commits else ()

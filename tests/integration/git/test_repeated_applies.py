@@ -2,6 +2,7 @@
 
 import pytest
 
+from oah.core.model.sessions.applies import MergeStart
 from tests.support.harnesses.worktree_session import WorktreeSession
 from tests.support.samples.git_repos import create_repository
 
@@ -22,3 +23,22 @@ def test_users_edit_of_applied_work_does_not_conflict_after_the_agent_has_rebase
     session.work(f"git rebase -q main 2>/dev/null; {agent}")
     session.user.shell(user)
     assert (session.apply().conflicts, session.user.read("a")) == ([], f"1\n{expected}\n3\n")
+
+
+@pytest.mark.parametrize(
+    ("agent", "first", "last"),
+    [(":", "1", "mine"), ("sed -i s/1/new/ a", "new", "mine"), ("sed -i s/mine/9/ a", "1", "9")],
+    ids=["nothing-else", "edit-elsewhere", "edit-of-the-users-line"],
+)
+def test_rebase_that_repeats_replaced_work_does_not_bring_it_back(tmp_path, agent, first, last):
+    files = {"a": "".join(f"{number}\n" for number in range(1, 10)).encode()}
+    session = WorktreeSession(tmp_path, create_repository(tmp_path / "repository", files))
+    session.work("sed -i s/5/agent/ a; git commit -qam work")
+    session.apply()
+    session.user.shell("sed -i 's/agent/polished/; s/9/mine/' a; git commit -qam polish")
+    session.work(f"git rebase -q -X theirs main 2>/dev/null; echo > b; {agent}")
+    report = session.apply()
+    assert session.user.read("a").split()[::4] == [first, "polished", last]
+    assert (report.conflicts, report.undone, report.restored) == ([], ["a"], [])
+    session.apply(start=MergeStart.BASE)
+    assert session.user.read("a").split()[::4] == [first, "agent", last]

@@ -20,15 +20,33 @@ class Oracle:
         stage = f"git read-tree --empty; git --work-tree={side.cwd} add -A"
         return self.side.shell(f"{stage}; git commit-tree -m . {options} $(git write-tree)").strip()
 
-    def absorb(self, applied, shared, conflicted):
-        """Return an applied version in which a shared commit wins its conflicts, except in the `conflicted` files."""
+    def copy(self, commit, *parents):
+        options = " ".join(f"-p {each}" for each in dict.fromkeys(parents))
+        return self.side.shell(f"git commit-tree -m . {options} {commit}^{{tree}}").strip()
+
+    def absorb(self, applied, newest, shared, conflicted):
+        """Return both versions after a shared commit has won its conflicts, except in the `conflicted` files.
+
+        In `newest`, it wins only where the applied lines are unchanged.
+        """
         if not (paths := self.merge(applied, shared)[1] - conflicted):
-            return applied
-        unmerged = self.merge(applied, shared, "-X theirs")[1]
-        for path in unmerged:
-            self.side.shell(f"git checkout -q --theirs {path} 2>/dev/null || rm -f {path}")
-        self.side.shell(f"git read-tree {applied}; git update-index --add --remove {' '.join(paths)}")
-        parents = self.side.shell(f"git rev-parse {applied}^@").split()
+            return applied, newest
+        repeated = self._settle(applied, shared, "ours")
+        edited = self._settle(applied, shared, "theirs", repeated)
+        applied = self._take(applied, paths)
+        self._settle(edited, self.copy(newest, repeated), "theirs")
+        return applied, self._take(newest, paths)
+
+    def _settle(self, ours, theirs, winner, *parents):
+        """Merge with one side winning each conflict, and return a commit of the files."""
+        for path in self.merge(ours, theirs, f"-X {winner}")[1]:
+            self.side.shell(f"git checkout -q --{winner} {path} 2>/dev/null || rm -f {path}")
+        return self.commit(self.side, *parents)
+
+    def _take(self, commit, paths):
+        """Return a copy of a commit that has the last merge's version of some files."""
+        self.side.shell(f"git read-tree {commit}; git update-index --add --remove {' '.join(paths)}")
+        parents = self.side.shell(f"git rev-parse {commit}^@").split()
         return self.side.shell(f"git commit-tree -m . -p {' -p '.join(parents)} $(git write-tree)").strip()
 
     def merge(self, ours, theirs, options=""):
