@@ -11,6 +11,7 @@ from oah.adapters.git.trees import SUBMODULE, Trees, list_names
 from oah.adapters.git.working_files import WorkingFiles
 from oah.core.model.sessions.applies import SessionPatch
 from oah.core.parsing.patch import FilePatch, split_patch
+from oah.core.policy.sessions.missing_work import repeats_replaced_lines
 from oah.errors import Conflict, OahError
 
 _FETCH = "run `git fetch` if you lack the session's base commit, or apply it on a new branch from there"
@@ -131,7 +132,7 @@ class Versions:
 
         A shared commit that conflicts with a version which merged cleanly was made from that version. It therefore
         wins, as it would if that version were its ancestor. A rebase onto that commit can repeat the replaced lines.
-        They are not new work, so the commit wins over them too.
+        They are not new work, so the commit wins over them too. If new work touches them, the file gets a conflict.
         """
         if not (self._newest.head in self._commits and "HEAD" in self._commits):
             return applied, newest
@@ -143,7 +144,17 @@ class Versions:
             return applied, newest
         repeated = self._trees.settle(bases, applied, shared[0], "ours")
         new_work = self._trees.settle([repeated.tree], edited.tree, newest, "theirs")
+        paths -= self._list_repeating(paths & new_work.conflicts, repeated.tree, edited.tree, newest)
         return self._trees.take(applied, edited.tree, paths), self._trees.take(newest, new_work.tree, paths)
+
+    def _list_repeating(self, paths: Collection[str], applied: str, edited: str, newest: str) -> set[str]:
+        """Return those paths whose newest version still has the applied lines that an edit has replaced."""
+        if not paths:
+            return set()
+        replacements, changes = self._trees.compare(applied, edited), self._trees.compare(edited, newest)
+        sides = {path: (*replacements[path], changes[path][1]) for path in {*paths} & {*replacements} & {*changes}}
+        contents = self._trees.read_contents(entry for each in sides.values() for entry in each)
+        return {path for path, entries in sides.items() if repeats_replaced_lines(*map(contents.__getitem__, entries))}
 
     def _list_parents(self, change: SessionPatch) -> list[str]:
         names = (change.head, change.base) if change.base in self._commits else ()

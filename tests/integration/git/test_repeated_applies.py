@@ -25,20 +25,31 @@ def test_users_edit_of_applied_work_does_not_conflict_after_the_agent_has_rebase
     assert (session.apply().conflicts, session.user.read("a")) == ([], f"1\n{expected}\n3\n")
 
 
-@pytest.mark.parametrize(
-    ("agent", "first", "last"),
-    [(":", "1", "mine"), ("sed -i s/1/new/ a", "new", "mine"), ("sed -i s/mine/9/ a", "1", "9")],
-    ids=["nothing-else", "edit-elsewhere", "edit-of-the-users-line"],
-)
-def test_rebase_that_repeats_replaced_work_does_not_bring_it_back(tmp_path, agent, first, last):
+def rebase_over_a_replacement(tmp_path, agent):
     files = {"a": "".join(f"{number}\n" for number in range(1, 10)).encode()}
     session = WorktreeSession(tmp_path, create_repository(tmp_path / "repository", files))
     session.work("sed -i s/5/agent/ a; git commit -qam work")
     session.apply()
     session.user.shell("sed -i 's/agent/polished/; s/9/mine/' a; git commit -qam polish")
     session.work(f"git rebase -q -X theirs main 2>/dev/null; echo > b; {agent}")
+    return session
+
+
+@pytest.mark.parametrize(
+    ("agent", "first", "last"),
+    [(":", "1", "mine"), ("sed -i s/1/new/ a", "new", "mine"), ("sed -i s/mine/9/ a", "1", "9")],
+    ids=["nothing-else", "edit-elsewhere", "edit-of-the-users-line"],
+)
+def test_rebase_that_repeats_replaced_work_does_not_bring_it_back(tmp_path, agent, first, last):
+    session = rebase_over_a_replacement(tmp_path, agent)
     report = session.apply()
     assert session.user.read("a").split()[::4] == [first, "polished", last]
     assert (report.conflicts, report.undone, report.restored) == ([], ["a"], [])
     session.apply(start=MergeStart.BASE)
     assert session.user.read("a").split()[::4] == [first, "agent", last]
+
+
+def test_repeated_line_beside_new_work_is_a_conflict(tmp_path):
+    session = rebase_over_a_replacement(tmp_path, "sed -i s/6/new/ a")
+    assert session.apply().conflicts == ["a"]
+    assert {"polished", "new"} <= set(session.user.read("a").split())
