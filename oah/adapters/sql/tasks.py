@@ -102,20 +102,21 @@ def list_describing_runs(connection: Connection, run_ids: Collection[str]) -> se
     """Return the runs among `run_ids` that retention must keep, because a task's summary is built from them.
 
     Only open sessions with a repository or a worktree count. Their summary uses the last run, the last diff, the last
-    publication and, if the session has no title, the first prompt.
+    publication, the run that the checkout's approval names and, if the session has no title, the first prompt.
     """
     owners = set(connection.scalars(select(runs.c.session_id).where(runs.c.id.in_(run_ids))))
-    columns = pick_columns(sessions, ("id", "state", "options", "worktree"))
-    tasks = [
-        row.id
+    columns = pick_columns(sessions, ("id", "state", "options", "worktree", "checkout"))
+    tasks = {
+        row.id: decode_description(row.checkout).get("approval")
         for row in connection.execute(select(*columns).where(sessions.c.id.in_(owners)))
         if row.state == SessionState.OPEN and (row.worktree or "repository" in decode_description(row.options))
-    ]
+    }
     if not tasks:
         return set()
     title = _select_first(runs.c.id).where(sessions.c.title.is_(None)).scalar_subquery().label("title")
-    query = select(sessions.c.id, title, *_select_runs()).where(sessions.c.id.in_(tasks))
+    query = select(sessions.c.id, title, *_select_runs()).where(sessions.c.id.in_(list(tasks)))
     kept = {each for row in connection.execute(query) for each in (row.title, row.last, row.captured, row.published)}
+    kept.update(str(each.get("run_id")) for each in tasks.values() if isinstance(each, dict))
     return kept.intersection(run_ids)
 
 

@@ -28,6 +28,9 @@ def test_task_keeps_its_first_published_captured_and_last_runs_until_it_is_close
     for number, outcome in enumerate(outcomes):
         store_driver.submit(task, f"r{number}")
         store.attempts.settle([Settlement(fence_of(store_driver.start(task)), outcome)])
+    store_driver.behind.query("""UPDATE sessions SET checkout = '{"approval": {"run_id": "r3"}}'""")
+    assert list_kept() == ["r0", "r2", "r3", "r4", "r5"]
+    store_driver.behind.query("UPDATE sessions SET checkout = NULL")
     assert list_kept() == ["r0", "r2", "r4", "r5"]
     assert store.tasks.read_work([task])[task].last.last_output_line == "Reason"
     store_driver.behind.query("UPDATE sessions SET state = 'closed'")
