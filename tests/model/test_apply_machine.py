@@ -318,8 +318,9 @@ class LeadMachine(Machine):
         fix = f"repair-{next(self.numbers)}"
         self.pair.task(f"git {self.random.choice(commands)}; echo {fix} > {fix}")
         before = read_files(self.owner.cwd)
-        self.pair.apply()
-        assert list_changed(before, read_files(self.owner.cwd)) == {fix, *self.pair.activity.removed}
+        brought_back = self.pair.apply()["restored"]  # The lead may have deleted an earlier repair.
+        assert all(each.startswith("repair-") for each in brought_back)
+        assert list_changed(before, read_files(self.owner.cwd)) == {fix, *self.pair.activity.removed, *brought_back}
         assert not self.pair.activity.removed or not self.pair.activity.restored
 
     def list_owed(self):
