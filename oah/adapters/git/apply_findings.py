@@ -54,6 +54,9 @@ class Findings:
             return []
         entries, conflicts = plan.changed_entries, plan.result.conflicts
         plans = [plan] * bool(plan.first) + ([self._whole] if self._whole else [])
+        if in_conflict := candidates.intersection(conflicts):  # New work alone can cause a conflict.
+            lacking = {path for each in plans for path in _find_missing(each, {}, each.versions[-1])}
+            candidates -= in_conflict - lacking
         return sorted({path for each in plans for path in _confirm(each, candidates, entries, conflicts)})
 
     def list_restored(self) -> list[str]:

@@ -53,3 +53,14 @@ def test_repeated_line_beside_new_work_is_a_conflict(tmp_path):
     session = rebase_over_a_replacement(tmp_path, "sed -i s/6/new/ a")
     assert session.apply().conflicts == ["a"]
     assert {"polished", "new"} <= set(session.user.read("a").split())
+
+
+@pytest.mark.parametrize(("user", "undone"), [(":", []), ("sed -i 1d a", ["a"])])
+def test_conflict_of_new_work_counts_as_undone_only_if_applied_work_is_missing(tmp_path, user, undone):
+    session = WorktreeSession(tmp_path, create_repository(tmp_path / "repository", {"b": b"1\n"}))
+    session.work("seq 9 > a")
+    session.apply()
+    session.user.shell(f"echo mine >> a; sed -i 4aother a; {user}")
+    session.work("echo second >> a")
+    report = session.apply()
+    assert (report.conflicts, report.undone) == (["a"], undone)
