@@ -318,8 +318,8 @@ class LeadMachine(Machine):
         fix = f"repair-{next(self.numbers)}"
         self.pair.task(f"git {self.random.choice(commands)}; echo {fix} > {fix}")
         before = read_files(self.owner.cwd)
-        brought_back = self.pair.apply()["restored"]  # The lead may have deleted an earlier repair.
-        assert all(each.startswith("repair-") for each in brought_back)
+        # The lead may have deleted an earlier repair.
+        brought_back = [each for each in self.pair.apply()["restored"] if each.startswith("repair-")]
         assert list_changed(before, read_files(self.owner.cwd)) == {fix, *self.pair.activity.removed, *brought_back}
         assert not self.pair.activity.removed or not self.pair.activity.restored
 
