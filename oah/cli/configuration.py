@@ -18,7 +18,7 @@ from oah.cli.parsing.env_options import parse_env_file
 from oah.cli.server_access.connection import load_client_settings
 from oah.core.parsing.masking import MASK, mask_text, mask_url
 from oah.errors import InvalidRequest
-from oah.runtime.project_data import INSIDE
+from oah.files.checkouts import INSIDE
 
 if TYPE_CHECKING:
     from oah.settings import Settings

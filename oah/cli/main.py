@@ -17,7 +17,8 @@ from oah.cli.display.colour import choose_colour
 from oah.cli.errors import OneLineErrors
 from oah.cli.parsing.env_options import env_file_option, platform_env_option
 from oah.cli.parsing.near_misses import AdvisingGroup
-from oah.cli.server_access.connection import Connection
+from oah.cli.server_access.connection import Connection, is_inside_run
+from oah.cli.unnamed_settings import warn_of_unnamed_file
 from oah.runtime.gc_tuning import tune_gc_for_command
 from oah.runtime.run_variables import read_run_variables
 
@@ -74,6 +75,8 @@ def oah(ctx: click.Context, /, *, url: str | None) -> None:
     unavailable.
     """
     ctx.color = choose_colour()
+    if not is_inside_run():
+        warn_of_unnamed_file()
     connection = ctx.ensure_object(Connection)
     connection.override_url(url)
     connection.start_private_server = _start_private_server

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from oah.files import locks
-from oah.runtime.project_data import INSIDE, find_outside, find_project, locate_data
+from oah.runtime.project_data import find_project, locate_data
 
 _FILENAME = "up.json"
 
@@ -37,10 +37,9 @@ def read_published_settings(data_dir: Path) -> dict[str, Any]:
 
 
 def find_data_dir() -> Path:
-    """Return the data of the nearest project with an `oah up` of this user, or else that of the current directory."""
+    """Return the data of the nearest project with an `oah up` of this user, or else that of the current project."""
     for directory in (Path.cwd(), *Path.cwd().parents):
         data_dir = locate_data(directory)
         if read_published_settings(data_dir) and data_dir.stat().st_uid == os.geteuid():
             return data_dir
-    record = find_outside(find_project())
-    return Path.cwd() / INSIDE if record is None else record.data_dir
+    return locate_data(find_project())

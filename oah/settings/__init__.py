@@ -1,4 +1,4 @@
-"""Settings loaded from environment variables, then `oah.toml`, then defaults.
+"""Settings loaded from environment variables, then the file that `OAH_CONFIG` names, then defaults.
 
 Common settings are top-level, such as `OAH_DATABASE_URL`. Each adapter, process and policy has a section, nested with
 `__` as in `OAH_WORKER__SLOTS`. Durations are in seconds unless the name gives another unit.

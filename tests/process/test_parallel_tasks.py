@@ -25,8 +25,8 @@ LONG_ID = re.compile(r"(?<!oah/)(ses|run)_\w{26}")
 def laptop():
     with open_laptop() as opened:
         argv = json.dumps([sys.executable, "-I", "-S", acp_agent.__file__])
-        opened.write("repo/.oah/agents.d/coder.toml", f'kind = "acp"\nargv = {argv}\n')
-        opened.write("repo/.gitignore", ".oah\n")
+        opened.write(f"{opened.oah('data', 'path').strip()}/agents.d/coder.toml", f'kind = "acp"\nargv = {argv}\n')
+        opened.write("repo/.gitignore", "*.log\n")
         git(opened.repository, "add", "-A")
         git(opened.repository, "commit", "-qm", "Start")
         opened.env |= {"OAH_WORKER__PRESSURE__LOAD": "0", "NO_COLOR": "1"}

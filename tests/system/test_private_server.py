@@ -6,6 +6,7 @@ import signal
 import subprocess
 from contextlib import ExitStack
 from importlib import resources
+from pathlib import Path
 
 from oah.core.dialogue import profiles
 from tests.support import eventually
@@ -16,7 +17,7 @@ from tests.support.harnesses.up import Up
 
 def add_keyed_agent(laptop):
     """Define a shell whose provider key is MY_KEY, and return the data directory."""
-    directory = laptop.repository / ".oah" / profiles.PROFILES_DIR
+    directory = Path(laptop.oah("data", "path").strip()) / profiles.PROFILES_DIR
     directory.mkdir(parents=True)
     shell = (resources.files(profiles) / "shell.toml").read_text()
     (directory / "keyed.toml").write_text(shell.replace('"shell"', '"keyed"\nprovider_env = ["MY_KEY"]', 1))

@@ -26,6 +26,7 @@ from oah.core.parsing.text import decode_text
 from oah.core.parsing.values import parse_duration
 from oah.core.policy.runs.answer_schema import normalize_answer_rule, parse_answer_rules
 from oah.errors import InvalidRequest
+from oah.files.checkouts import INSIDE, list_tracked
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +62,10 @@ def read_catalogue(*directories: Path) -> ProfileCatalogue:
     catalogue = ProfileCatalogue({profile.name: profile for profile in map(read_builtin_profile, list_builtin_names())})
     for directory in directories:
         for path in sorted(directory.glob("*.toml")):
-            _add_file(catalogue, path)
+            if _came_with_checkout(path):
+                catalogue.warnings.append(f"{path} is not loaded, because git tracks it")
+            else:
+                _add_file(catalogue, path)
     for profile in list(catalogue.profiles.values()):
         variant = derive_headless_profile(profile)
         if variant is not None and variant.name not in catalogue.invalid:
@@ -101,6 +105,13 @@ def describe_name_clash(profile: Profile, others: dict[str, Profile]) -> str | N
     return (
         f"{profile.source} replaces the agent '{profile.name}'; to add a new agent, set name = \"{stem}\" in the file"
     )
+
+
+def _came_with_checkout(path: Path) -> bool:
+    """Return whether git tracks a profile in a project's `.oah`. Its hooks would run outside the sandbox."""
+    files = {path, path.parent.resolve() / path.name}
+    tracked = (each for file in files if file.parent.parent.name == INSIDE for each in list_tracked(file.parent.parent))
+    return any(file.is_relative_to(each) for each in tracked for file in files)
 
 
 def _add_file(catalogue: ProfileCatalogue, path: Path) -> None:

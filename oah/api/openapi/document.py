@@ -20,7 +20,8 @@ INTRODUCTION = """\
 OAH runs CLI agents on a pool of workers. Create a **session**, submit a **run** to it, follow the run's **events**, and
 fetch its **result**.
 
-Send an API key as a bearer token. `oah up` writes one to `.oah/admin.key`. Errors are RFC 9457 problem details with a
+Send an API key as a bearer token. `oah up` writes one to `admin.key` in its data directory.
+Errors are RFC 9457 problem details with a
 stable `code`. Later releases may add fields, so ignore those that you do not know.
 """
 

@@ -27,9 +27,9 @@ def secure_data_dir(settings: Settings) -> None:
     with contextlib.suppress(PermissionError):
         settings.data_dir.chmod(mode)
     if settings.data_dir.name == ".oah":
-        # The default directory is often inside a repository, where an agent's `git add -A` would commit the admin key.
+        # The directory may be inside a repository, where an agent's `git add -A` would commit the admin key.
         with contextlib.suppress(OSError), (settings.data_dir / ".gitignore").open("x", encoding="ascii") as file:
-            file.write("/*\n!/agents.d/\n")
+            file.write("/*\n")
             os.fchmod(file.fileno(), 0o644)  # git may run as the agents' user
 
 

@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import closing
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -26,7 +27,7 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.home import Worktree
 from oah.files import locks
-from oah.runtime.project_data import projects_directory
+from oah.runtime.project_data import find_record, projects_directory
 from oah.runtime.running_stack import publish_settings
 from oah.settings import Settings
 from tests.support.harnesses.moving_session import Killed, shell
@@ -57,6 +58,10 @@ def data_dir():
 def use():
     (data_dir() / "admin.key").write_text("key")
     return data_dir()
+
+
+def keep_inside(project):
+    shell(project, "mkdir .oah; touch .oah/admin.key")
 
 
 def slug(path):
@@ -103,27 +108,49 @@ def test_new_data_is_outside_and_found_from_a_subdirectory(project, monkeypatch)
     assert data_dir() == load_client_settings().data_dir == directory
 
 
-@pytest.mark.parametrize("reason", ["existing", "CI", "OAH_DATA_DIR", "XDG_STATE_HOME"])
-def test_data_stays_inside_with_one_warning(project, monkeypatch, reason):
-    if reason == "existing":
-        (project / ".oah").mkdir()
-    else:
-        monkeypatch.setenv(reason, {"CI": "true", "OAH_DATA_DIR": ".oah", "XDG_STATE_HOME": os.devnull}[reason])
-    if reason == "CI":
-        (data_dir() / "admin.key").write_text("key")
-    assert "inside a git checkout" in data("path").stderr
-    assert (data_dir(), data("path").stderr) == (project / ".oah", "")
-    assert not (project.parent / "state").exists()
+@pytest.mark.parametrize("place", [data_dir, lambda: load_server_settings().data_dir], ids=["command", "server"])
+@pytest.mark.parametrize(
+    ("setup", "env", "is_inside"),
+    [
+        (":", {}, False),
+        (":", {"CI": "true"}, False),
+        ("mkdir -p .oah/agents.d", {}, False),
+        ("mkdir .oah; touch .oah/oah.db", {}, True),
+        ("mkdir -p .oah/agents.d; touch .oah/oah.db .oah/agents.d/a.toml; git add .oah/agents.d", {}, True),
+        ("mkdir .oah; touch .oah/oah.db .oah/admin.key; git add .oah/oah.db", {}, False),
+        ("mkdir -p .oah/homes; touch .oah/homes/a .oah/admin.key; git add .oah", {}, False),
+        ("mkdir d; touch d/oah.db; ln -s d .oah; git add .oah", {}, False),
+        ("mkdir -m 700 .oah; touch .oah/oah.db", {"PATH": "/nowhere"}, True),
+        ("mkdir -m 755 .oah; touch .oah/oah.db", {"PATH": "/nowhere"}, False),
+        (":", {"OAH_DATA_DIR": ".oah"}, True),
+        (":", {"OAH_WORKER__AGENT_UID": "1234"}, True),
+        (":", {"XDG_STATE_HOME": os.devnull}, True),
+    ],
+)
+def test_checkout_keeps_only_its_own_earlier_data_inside(project, monkeypatch, place, setup, env, is_inside):
+    shell(project, setup)
+    for name, value in env.items():
+        monkeypatch.setenv(name, value)
+    assert place().parent == (project if is_inside else projects_directory())
 
 
-@pytest.mark.parametrize("is_used", [False, True])
-def test_query_in_ci_does_not_decide_where_the_data_will_be(project, monkeypatch, is_used):
-    monkeypatch.setenv("CI", "true")
-    assert (data_dir(), data("path").stderr, (project / ".oah").is_dir()) == (project / ".oah", "", True)
-    if is_used:
-        (project / ".oah/agents.d").mkdir()
-    monkeypatch.delenv("CI")
-    assert (data_dir() == project / ".oah", (project / ".oah").exists()) == (is_used, is_used)
+def test_direct_command_places_new_data_outside(project):
+    assert CliRunner().invoke(oah, ["db", "upgrade"]).exit_code == 0
+    assert ((data_dir() / "oah.db").exists(), os.listdir(project)) == (True, [".git"])
+
+
+def test_data_that_appears_inside_later_is_ignored(project):
+    outside = use()
+    shell(project, "mkdir .oah; touch .oah/oah.db")
+    assert f"{project}/.oah is ignored" in data("path").stderr
+    assert load_server_settings().data_dir == load_client_settings().data_dir == outside
+
+
+def test_tracked_file_is_neither_used_as_a_key_nor_moved(project):
+    shell(project, "mkdir -p .oah/agents.d; touch .oah/oah.db .oah/agents.d/a.toml; git add .oah/agents.d")
+    assert "git tracks" in data("move", code=4).stderr
+    shell(project, "touch .oah/secrets.key; git add .oah/secrets.key")
+    assert f"git tracks {project}/.oah/secrets.key" in data("path", code=4).stderr
 
 
 def test_copy_gets_no_data_even_if_the_original_was_renamed(project):
@@ -152,7 +179,7 @@ def test_directory_keeps_its_data_when_it_becomes_a_repository(project):
 @pytest.mark.parametrize("inside", [False, True])
 def test_sessions_follow_a_rename_even_if_the_repair_is_repeated(project, inside):
     if inside:
-        (project / ".oah").mkdir()
+        keep_inside(project)
     leave_sessions()
     before = (data_dir() / "location.json").read_bytes()
     project.rename(project.with_name("app-2"))
@@ -161,10 +188,11 @@ def test_sessions_follow_a_rename_even_if_the_repair_is_repeated(project, inside
 
 
 @pytest.mark.journey
-def test_server_moves_the_data_inside_until_the_user_moves_it_out(project, capsys):
+def test_servers_and_sessions_follow_the_moves_of_the_data(project):
     leave_sessions()
+    assert load_server_settings().data_dir == data_dir() and not (project / ".oah").exists()
+    data("move", "--back")
     assert load_server_settings().data_dir == data_dir() == project / ".oah"
-    assert "moved the project's data" in capsys.readouterr().err
     assert shell(project, "git status -s") == []
     assert_sessions_work()
 
@@ -174,14 +202,17 @@ def test_server_moves_the_data_inside_until_the_user_moves_it_out(project, capsy
     with publish_settings(data_dir(), {"api_url": "http://127.0.0.1:1"}):
         assert load_client_settings().api_url == "http://127.0.0.1:1"
 
-    data("move", "--back")
-    assert data_dir() == project / ".oah"
-    assert_sessions_work()
+
+def test_server_outside_a_checkout_moves_the_data_inside(project):
+    shutil.rmtree(".git")
+    assert use().parent == projects_directory()
+    assert load_server_settings().data_dir == data_dir() == project / ".oah"
+    assert (project / ".oah/admin.key").read_text() == "key"
 
 
 @pytest.mark.parametrize("renames", [0, 1, 2])
 def test_interrupted_move_between_file_systems_loses_nothing(project, monkeypatch, renames):
-    (project / ".oah").mkdir()
+    keep_inside(project)
     leave_sessions()
     real_rename, done = Path.rename, []
 
@@ -205,14 +236,15 @@ def test_interrupted_move_between_file_systems_loses_nothing(project, monkeypatc
 
 
 def test_sessions_follow_a_project_that_only_a_server_has_used(project):
-    load_server_settings()
+    directory = load_server_settings().data_dir
     renamed = project.rename(project.with_name("other"))
-    assert find_moves(renamed, renamed / ".oah").apply(str(project)) == str(renamed)
+    assert find_moves(renamed, directory).apply(str(project)) == str(renamed)
 
 
 def test_move_overwrites_no_data(project):
     outside = use()
     shell(project, "mkdir .oah; echo other > .oah/admin.key")
+    replace(find_record(project), is_settled=False).save()  # as 0.11.0 has stored it
     assert f"other data in {outside}" in data("path").stderr
     assert "oah data delete" in data("move", code=4).stderr
     assert (outside / "admin.key").read_text() == "key"
@@ -230,12 +262,11 @@ def test_data_with_an_open_database_is_neither_moved_nor_deleted():
 
 
 @pytest.mark.journey
-def test_profiles_that_a_checkout_gains_are_loaded_and_hide_no_data(project):
+def test_link_to_the_profiles_of_a_checkout_is_removed(project):
     outside = use()
-    shell(project, "mkdir -p .oah/agents.d; touch .oah/agents.d/own.toml")
-    assert data_dir() == outside and (outside / "agents.d/own.toml").exists()
-    load_server_settings()
-    assert (project / ".oah/admin.key").exists() and (project / ".oah/agents.d/own.toml").exists()
+    shell(project, f"mkdir -p .oah/agents.d; ln -s $PWD/.oah/agents.d {outside}")
+    assert f"copy your own profiles to {outside}/agents.d" in data("path").stderr
+    assert not os.path.lexists(outside / "agents.d")
 
 
 @pytest.mark.journey

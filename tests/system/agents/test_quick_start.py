@@ -184,7 +184,7 @@ def test_codex_rules_apply_and_a_key_stays_with_its_endpoint(laptop, model):
 
 @pytest.mark.parametrize("agent", ["claude-code-direct"])
 def test_conversation_moves_between_the_terminal_and_the_console(laptop, model, agent):
-    data_dir, up = laptop.repository / ".oah", None
+    data_dir, up = Path(laptop.oah("data", "path").strip()), None
     laptop.env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1", "OAH_LEASE_SECONDS": "120"}
     try:
         assert "oah down" in laptop.type("first-prompt")

@@ -94,6 +94,7 @@ def test_key_is_stripped_but_a_password_keeps_its_quotes() -> None:
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_windows_files_load_in_order_of_precedence(encoding: str) -> None:
     Path("oah.toml").write_bytes('[Worker]\r\nslots = 1\r\nname = "a"\r\ngit-seconds = "1m"\r\n'.encode(encoding))
+    os.environ["OAH_CONFIG"] = "oah.toml"
     Path(".env").write_bytes('export OAH_WORKER__SLOTS=2\r\nOAH_WORKER__NAME="b" # note\r\n'.encode(encoding))
     assert "pass --env-file .env" in show().stderr
     found = values("--env-file", ".env", OAH_WORKER__SLOTS="3")
@@ -116,6 +117,7 @@ def test_windows_files_load_in_order_of_precedence(encoding: str) -> None:
 )
 def test_mistakes_are_reported(toml: str, env: dict[str, str], code: int, message: str) -> None:
     Path("oah.toml").write_text(toml)
+    os.environ["OAH_CONFIG"] = "oah.toml"
     result = show(**env)
     assert result.exit_code == code
     assert message in result.stderr
