@@ -29,7 +29,7 @@ def list_required_arguments(command):
     for each in command.params:
         if each.name == "direct":
             yield "--direct"
-        elif each.required or each.name == "key_id":
+        elif each.required or isinstance(each, click.Argument):
             yield from ["ses_1"] if isinstance(each, click.Argument) else [each.opts[0], "1"]
 
 
