@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.commands.fleet.pools import POOL_COLUMNS
+from oah.cli.data.placement import load_direct_settings
 from oah.cli.display.output import (
     Column,
     append_table,
@@ -84,7 +85,7 @@ def stats(connection: Connection, /, *, as_json: bool) -> None:
 def inspect(connection: Connection, /, session_id: str, *, direct: bool, as_json: bool) -> None:
     """Show a session's owner, broker state and queued runs."""
     if direct:
-        document = _inspect_directly(connection.direct_settings, session_id)
+        document = _inspect_directly(load_direct_settings(), session_id)
     else:
         client = connection.client
         document = {"session": client.session(session_id), **_fetch_placement(client, session_id)}
@@ -143,7 +144,7 @@ def repair(
     if dry_run and reconcile:
         raise click.UsageError("--dry-run and --reconcile cannot be used together")
     pages = (
-        _scan_directly(connection.direct_settings, dry_run=dry_run, reconcile=reconcile)
+        _scan_directly(load_direct_settings(), dry_run=dry_run, reconcile=reconcile)
         if direct
         else _scan_via_api(connection, dry_run=dry_run, reconcile=reconcile)
     )
