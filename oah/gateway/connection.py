@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Mapping
 from typing import Any, cast
 
 from oah.errors import OahError, RequestError
-from oah.gateway.auth import Identity
+from oah.gateway.auth import NO_KEY, Identity
 from oah.gateway.connection_context import ConnectionContext
 from oah.gateway.protocol import frames, subjects
 from oah.gateway.protocol.commands import (
@@ -185,7 +185,7 @@ class Connection(asyncio.Protocol):
                 command = self._parser.next_command()
                 if command is None:
                     break
-                waiting = self._handle(command)
+                waiting = self._handle_after_check(command) if self._needs_check(command) else self._handle(command)
                 if waiting is not None:
                     self._busy = True
                     self._start_task(waiting)
@@ -276,6 +276,22 @@ class Connection(asyncio.Protocol):
             self._admit(options, found)
             return None
         return self._authenticate(options)
+
+    def _needs_check(self, command: Command) -> bool:
+        """Return whether the store must confirm that this client needs no key. Such a client may skip CONNECT."""
+        if self.connected or self in self.server.watchlist.keyed or isinstance(command, Ping | Pong):
+            return False
+        auth = self.server.auth
+        identity = auth.authenticate_static(command.options) if isinstance(command, Connect) else self.identity
+        return identity is not None and identity.secret == NO_KEY
+
+    async def _handle_after_check(self, command: Command) -> None:
+        if not await self.server.mail.call(self.server.auth.has_one_workspace):
+            raise ProtocolViolation(UNAUTHORIZED)
+        if self.close_reason is None:  # the connection may have closed during the lookup
+            self.server.watchlist.add(self.server.watchlist.keyed, self)
+            if (waiting := self._handle(command)) is not None:
+                await waiting
 
     async def _authenticate(self, options: Mapping[str, Any]) -> None:
         self.authenticating = True  # suspends the authentication timeout

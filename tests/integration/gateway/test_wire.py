@@ -7,7 +7,9 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from oah.cli.main import oah
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Scope
 from oah.services.access import api_keys, workspaces
 from tests.support.harnesses.gateway import Gateway, MakeGateway, RawNatsClient, subject
@@ -397,6 +399,32 @@ def test_anonymous_client_cannot_access_sessions(gateway: Gateway) -> None:
     assert line.ask(subject("ses_01hzy"), b"do this")["code"] == 403
     line.say(b"SUB %b 1\r\n" % subject("ses_01hzy").encode())
     assert line.line() == refusal(subject("ses_01hzy"))
+
+
+@pytest.mark.parametrize("opening", [b"CONNECT {}\r\n", b"SUB a 1\r\n", b"PUB a 0\r\n\r\n"])
+@pytest.mark.parametrize("is_auth_off", [False, True])
+def test_client_without_a_key_is_accepted_only_while_there_is_one_workspace(
+    make_gateway: MakeGateway, monkeypatch: pytest.MonkeyPatch, opening: bytes, is_auth_off: bool
+) -> None:
+    monkeypatch.setattr("oah.gateway.keepalive.KEY_RECHECK_SECONDS", 0.1)
+    gateway = make_gateway(trusts_every_client=is_auth_off)
+    early, late = gateway.dial(), gateway.dial()
+    early.info()
+    early.say(opening)
+    early.settle()
+    late.info()
+    workspaces.create(gateway.store.access, gateway.ids, "other")
+    late.say(opening + b"PING\r\n")
+    assert late.line() == (b"PONG" if is_auth_off else b"-ERR 'Authorization Violation'")
+    assert is_auth_off or early.line() == b"-ERR 'User Authentication Revoked'"
+
+
+def test_check_command_sends_the_local_key_if_the_gateway_needs_one(gateway: Gateway) -> None:
+    workspaces.create(gateway.store.access, gateway.ids, "other")
+    key = api_keys.create(gateway.store.access, gateway.ids, name="own", workspace_id=None, scopes={Scope.ADMIN})
+    words = ["gateway", "check", "--at", "{}:{}".format(*gateway.address)]
+    results = [CliRunner().invoke(oah, words, env={"OAH_API_KEY": each}) for each in (None, key.secret)]
+    assert [each.exit_code for each in results] == [5, 0]
 
 
 # TLS

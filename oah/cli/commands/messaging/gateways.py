@@ -13,7 +13,8 @@ import click
 from oah.cli.commands.serve import gateway_run
 from oah.cli.display.output import print_item
 from oah.cli.parsing.arguments import ADDRESS, DURATION
-from oah.cli.server_access.connection import load_client_settings
+from oah.cli.server_access.connection import is_local, load_client_settings, resolve_api_key
+from oah.core.policy.isolation.egress import is_loopback
 from oah.errors import Unavailable
 
 if TYPE_CHECKING:
@@ -37,26 +38,39 @@ gateway.add_command(gateway_run)
 def check(*, at: tuple[str | None, int | None] | None, timeout: float, as_json: bool) -> None:
     """Check that a gateway accepts connections.
 
-    Connects as a NATS client with the configured token or user.
+    Connects as a NATS client with the configured token or user. If a gateway on this machine then asks for a key, the
+    command sends the one for the local API.
     """
     settings = load_client_settings()
     host, port = at or (None, None)
     host, port = host or settings.gateway.host, port or settings.gateway_listens_at
     try:
-        found = _handshake(host, port, settings, timeout)
+        found = _connect(host, port, settings, timeout)
     except (OSError, ValueError) as error:
         raise Unavailable(f"cannot connect to a gateway at {host}:{port}: {error}", hint="oah gateway run") from error
     print_item(found, as_json=as_json)
 
 
-def _handshake(host: str, port: int, settings: Settings, timeout: float) -> dict[str, Any]:
-    """Perform the NATS INFO, CONNECT, PING and PONG exchange. Raises `OSError` or `ValueError`."""
-    section, options = settings.gateway, {"verbose": False, "pedantic": False, "lang": "oah", "version": "1"}
+def _connect(host: str, port: int, settings: Settings, timeout: float) -> dict[str, Any]:
+    section, credentials = settings.gateway, {}
     if section.token is not None:
-        options["auth_token"] = section.token.get_secret_value()
+        credentials["auth_token"] = section.token.get_secret_value()
     elif section.user is not None:
-        options["user"] = section.user
-        options["pass"] = section.password.get_secret_value() if section.password else ""
+        credentials["user"] = section.user
+        credentials["pass"] = section.password.get_secret_value() if section.password else ""
+    try:
+        return _handshake(host, port, settings, timeout, credentials)
+    except ValueError:
+        is_own = not credentials and is_loopback(host) and is_local(settings.api_url)
+        if not (is_own and (key := resolve_api_key(settings, settings.api_url))):
+            raise
+        return _handshake(host, port, settings, timeout, {"auth_token": key})
+
+
+def _handshake(host: str, port: int, settings: Settings, timeout: float, credentials: dict[str, str]) -> dict[str, Any]:
+    """Perform the NATS INFO, CONNECT, PING and PONG exchange. Raises `OSError` or `ValueError`."""
+    section = settings.gateway
+    options = {"verbose": False, "pedantic": False, "lang": "oah", "version": "1", **credentials}
     with socket.create_connection((host, port), timeout) as plain:
         info = json.loads(_read_line(plain).removeprefix(b"INFO "))
         sock = plain
