@@ -31,6 +31,7 @@ from oah.client.encoding import encode_body, encode_query
 from oah.client.endpoint import is_loopback, resolve_endpoint
 from oah.client.patience import Outage, get_budget
 from oah.client.sent_requests import get_sent_requests
+from oah.client.server_release import require_supported
 from oah.core.model.access.actor import FOR_HEADER
 from oah.core.parsing.masking import mask_text, mask_url
 from oah.core.parsing.retry_after import parse_retry_after
@@ -156,6 +157,7 @@ class Transport:
         self._retries = retries
         self._timeout = timeout
         self._custom: Any = transport
+        self._is_server_supported = False
         self._headers = {"accept": "application/json", "user-agent": f"oah-client/{__version__}"}
         if self.key:
             self._headers["authorization"] = f"Bearer {self.key}"
@@ -255,6 +257,7 @@ class Transport:
             else:
                 if not _is_retryable(response):
                     sent.in_doubt -= 1
+                    self._check_release(path, response)
                     return self._require_success(response)
                 failure = error_from_response(response)
                 had_no_effect = _was_not_processed(response, failure)
@@ -277,6 +280,21 @@ class Transport:
             except LimitReached as failure:
                 self.sleep(plan_allowance_pause(failure, tries))
         return connect()
+
+    def _check_release(self, path: str, response: httpx.Response) -> None:
+        """Raise Broken if a read or a refusal comes from a server that is too old."""
+        is_read = response.is_success and response.request.method == "GET"
+        is_refusal = response.is_client_error and "code" in _parse_problem(response)
+        if (is_read or is_refusal) and path.startswith("/v1/") and not self._is_server_supported:
+            require_supported(response.headers.get("oah-version") or self._ask_for_release())
+            self._is_server_supported = True
+
+    def _ask_for_release(self) -> str | None:
+        """Return the release of a server before 0.12.0, whose responses do not name it."""
+        try:
+            return _parse_problem(self.call("GET", "/healthz")).get("version")
+        except (RequestError, Broken):  # A proxy may pass only the routes below /v1.
+            return None
 
     def _require_success(self, response: httpx.Response) -> httpx.Response:
         if not response.is_success:

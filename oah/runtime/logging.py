@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from typing import TextIO
 
 from oah.core.parsing.masking import mask_text
+from oah.core.parsing.timestamps import format_utc
 
 _STANDARD_FIELDS = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName", "color_message"}
 """Attributes that are not logged as extra fields. uvicorn adds the last one, a coloured copy of the message."""
@@ -59,7 +60,7 @@ def _extra_fields(record: logging.LogRecord) -> dict[str, object]:
 
 
 def _format_timestamp(record: logging.LogRecord) -> str:
-    return datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return format_utc(datetime.fromtimestamp(record.created, UTC), "milliseconds")
 
 
 class TextFormatter(logging.Formatter):

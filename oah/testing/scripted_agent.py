@@ -20,7 +20,6 @@ Directives have the form `[[name arguments]]`, one per line:
     status N             Set this turn's status.
     no-marker            Omit this turn's end marker.
     grandchild S         Start a daemon with an empty environment for S seconds.
-    ledger S             Write ledger entries for S seconds.
     stop                 Suspend itself with SIGSTOP.
     leave                Close the terminal and keep running.
 """
@@ -129,10 +128,6 @@ class Turn:
                 os.execve("/bin/sleep", ["sleep", arguments], {})
             os._exit(0)
         os.waitpid(pid, 0)
-
-    def do_ledger(self, arguments: str) -> None:
-        ledger = os.path.join(os.path.dirname(os.path.abspath(__file__)), "ledger_agent.py")
-        os.spawnv(os.P_WAIT, sys.executable, [sys.executable, "-I", "-S", ledger, arguments])
 
     def do_stop(self, arguments: str) -> None:
         os.kill(os.getpid(), signal.SIGSTOP)

@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from oah.testing.verdict import find_lost_files
 from tests.support import eventually
+from tests.support.checks.verdict import find_lost_files
 from tests.support.harnesses.small_disks import DISK_MIB, WORKERS, complete, disk, restart, small_disk_fleet
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(420)]

@@ -36,6 +36,14 @@ def breaking_changes(released: Iterable[str], current: Iterable[str]) -> list[st
     return sorted(removed + required)
 
 
+def omit_announced(changes: Iterable[str], current: Iterable[str], steps: str) -> list[str]:
+    """Leave out the removals that have a name which `steps` quotes, unless a current fact still has that name."""
+    facts = "\n".join(current)
+    names = (re.compile(rf"(?<![\w-]){re.escape(name)}(?![\w-])") for name in re.findall(r"`([^`]+)`", steps))
+    gone = [name for name in names if not name.search(facts)]
+    return [each for each in changes if not any(name.search(each) for name in gone)]
+
+
 def http(**options: Any) -> dict[str, set[str]]:
     with short_directory() as directory:
         install_profiles(directory)

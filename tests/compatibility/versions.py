@@ -11,6 +11,7 @@ COMMITS = {
     "0.8.0": "6cb7ab56",
     "0.9.0": "9507c8d2",
     "0.10.0": "8c4f8b57",
+    "0.11.0": "fd73bd5a",
 }
 PREVIOUS = list(COMMITS)[-1]
 

@@ -25,8 +25,8 @@ from oah.adapters.agents.terminal.emulator import ScreenEmulator
 from oah.adapters.agents.version_probe import VersionProbe
 from oah.adapters.mock_model import mock_model
 from oah.ports.agent import TurnRequest, TurnStatus
-from oah.testing.turns import HeldTurn
 from tests.support.agents.real_agents import PROGRAMS, environment
+from tests.support.agents.turns import HeldTurn
 from tests.support.harnesses.terminals import QUICK_LADDER, Bench, bench
 
 RECORDINGS = Path(__file__).parent / "recordings"

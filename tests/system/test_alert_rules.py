@@ -11,6 +11,7 @@ from tests.support.servers.prometheus import RULES, promtool
 HEALTHY = {
     "up": 1,
     "oah_build_info": 1,
+    "oah_worker_info": 1,
     "oah_leader": 1,
     "oah_workers_active": 1,
     'oah_http_requests_total{route="/v1/runs",status="200"}': "0+100",
@@ -51,7 +52,7 @@ FAULTS = {
     "OahPoolFull": {"oah_pool_oldest_wait_seconds": 301, "oah_pool_idle_slots": 0},
     "OahWebhooksWaiting": {"oah_webhooks_off": 1},
     "OahMessagesOverdue": {"oah_messages_overdue": 1},
-    "OahQuarantine": {"oah_runs_quarantined_total": "0+1"},
+    "OahQuarantine": problem("quarantine"),
     "OahDeadLettersEvicted": {'oah_dead_letters_total{what="evicted"}': "0+1"},
     "OahWitnessOld": {"oah_witness_age_seconds": 31},
     "OahAgentsFenced": {'oah_agents_killed_total{reason="deadman"}': "0+1"},
@@ -82,7 +83,7 @@ FAULTS = {
     },
     "OahRetentionBehind": {"oah_retention_overdue_seconds": 21601},
     "OahDutyBehind": {'oah_duty_delay_seconds{loop="prune"}': "0+60"},
-    "OahRunsFailing": {"oah_pool_failing": 1},
+    "OahRunsFailing": problem("failing_pool"),
     "OahProviderRefuses": {'oah_recent_failed_runs{code="provider_authentication"}': 1},
     "OahProviderUnavailable": {'oah_provider_responses_total{outcome="provider_unavailable"}': "0+5"},
     "OahProviderRateLimited": {'oah_long_waiting_runs{reason="provider_rate_limit"}': 1},
@@ -107,7 +108,7 @@ INCIDENTS = {
     "OahProviderUnavailable": (
         FAILING | FAULTS["OahProviderUnavailable"] | FAULTS["OahProviderFailsRuns"] | problem("provider_outage")
     ),
-    "OahQuarantine": FAULTS["OahQuarantine"] | problem("quarantine"),
+    "OahQuarantine": FAULTS["OahQuarantine"] | {"oah_runs_quarantined_total": "0+1"},
     "OahFilesLost": {"oah_finished_runs_lost_files_total": "0+0x400 1+0", "oah_file_losses_total": "_x400 1+0"},
     "OahPodHoldsUnsavedFiles": (
         FAULTS["OahPodHoldsUnsavedFiles"] | FAULTS["OahSessionsNotArchived"] | FAULTS["OahWorkUnsaved"]
@@ -183,7 +184,7 @@ def test_a_cause_with_many_symptoms_fires_one_alert(tmp_path: Path) -> None:
 
 def test_one_silent_run_or_pressed_worker_does_not_hide_a_full_pool(tmp_path: Path) -> None:
     levels = FULL | problem("silent_runs", 1) | FAULTS["OahPressure"] | {"oah_pool_running": 80, "oah_pool_slots": 80}
-    series = {selector: f"{value}+0x15" for selector, value in (levels | {"oah_build_info": 1}).items()}
+    series = {selector: f"{value}+0x15" for selector, value in (levels | {"oah_worker_info": 1}).items()}
     query = 'count(ALERTS{alertstate="firing",alertname=~"OahPoolFull|OahRunsSilent|OahPressure"})'
     assert_values(tmp_path, series, [(query, "15m", 3)], rules=[str(RULES)])
 
@@ -203,10 +204,10 @@ def test_alerts_last_through_a_change_of_leader_and_end_with_their_causes(tmp_pa
 def test_alerts_name_the_worker_and_keep_clusters_apart(tmp_path: Path) -> None:
     series = {
         'oah_worker_info{cluster="east",instance="a:1",worker="w-1",pod="p"}': "1+0x9",
-        'oah_build_info{cluster="west",instance="a:1"}': "1+0x9",
+        'oah_worker_info{cluster="west",instance="a:1",worker="w-2"}': "1+0x9",
         **{f'oah_worker_unisolated{{cluster="{name}",instance="a:1"}}': "1+0x9" for name in ("east", "west")},
     }
-    alerts = ('cluster="east",worker="w-1",pod="p"', 'cluster="west",worker="a:1"')
+    alerts = ('cluster="east",worker="w-1",pod="p"', 'cluster="west",worker="w-2"')
     assert_values(tmp_path, series, [(f"count(ALERTS{{{each}}})", "5m", 1) for each in alerts], rules=[str(RULES)])
 
 

@@ -123,4 +123,4 @@ def _wait_seconds(run: Any) -> float:
 
 
 def _parse_timestamp(text: str) -> datetime:
-    return datetime.fromisoformat(text.replace("Z", "+00:00"))
+    return datetime.fromisoformat(text)

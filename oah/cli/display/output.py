@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from oah.core.parsing.timestamps import format_utc
+
 if TYPE_CHECKING:
     from oah.core import documents
 
@@ -58,7 +60,7 @@ def to_jsonable(value: Any) -> Any:
     if isinstance(value, (list, tuple, set, frozenset)):
         return [to_jsonable(v) for v in value]
     if isinstance(value, datetime):
-        return value.astimezone(UTC).isoformat().replace("+00:00", "Z")
+        return format_utc(value, "auto")
     if isinstance(value, timedelta):
         return value.total_seconds()
     if isinstance(value, Path):
@@ -116,9 +118,7 @@ def format_age(timestamp: Any, *, now: datetime | None = None) -> str:
     """Format the time since a timestamp, for example as `12s`, `3m`, `5h` or `2d`."""
     if not timestamp:
         return "-"
-    then = (
-        timestamp if isinstance(timestamp, datetime) else datetime.fromisoformat(str(timestamp).replace("Z", "+00:00"))
-    )
+    then = timestamp if isinstance(timestamp, datetime) else datetime.fromisoformat(str(timestamp))
     return format_duration(((now or datetime.now(UTC)) - then).total_seconds())
 
 

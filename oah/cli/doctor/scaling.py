@@ -77,7 +77,7 @@ def _check_pool(pool: str, decision: documents.ScaleDecision, ready: int, now: d
         error = detail.get("error") or "the requested size was not applied"
         yield fail("scaling", f"pool {pool}: {target} failed {format_age(decision['at'], now=now)} ago: {error}", _HINT)
     since = [str(each["since"]) for each in (decision.get("going") or {}).values()]
-    if since and now - datetime.fromisoformat(min(since).replace("Z", "+00:00")) > SLOW_DRAIN_THRESHOLD:
+    if since and now - datetime.fromisoformat(min(since)) > SLOW_DRAIN_THRESHOLD:
         names = ", ".join(sorted(decision["going"])[:5])
         yield warn(
             "scaling",

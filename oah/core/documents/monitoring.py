@@ -155,7 +155,6 @@ class WorkHealth(TypedDict):
     pools: Annotated[list[PoolOutcomes], "Recent outcomes by pool."]
     rate_limited_runs: Annotated[int, "Runs that started over a minute ago and wait for a model provider."]
     connections: Annotated[ConnectionSlots | None, "PostgreSQL's connections; admin keys only."]
-    copies_repositories: Annotated[bool, "Whether each session stores its own copy of a repository; admin keys only."]
 
 
 class Diagnosis(TypedDict):

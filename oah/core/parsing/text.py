@@ -2,18 +2,12 @@
 
 from __future__ import annotations
 
-import codecs
 import re
+
+import webencodings
 
 from oah.errors import InvalidRequest
 
-# UTF-32 comes first because its little-endian mark starts with that of UTF-16.
-_BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32-le"),
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
 _LINE_BREAK = re.compile(r"\r\n|[\r\v\f\x85\u2028\u2029]")
 _UNDECODED_BYTE = re.compile(r"[\ud800-\udfff]")
 _UNUSUAL = re.compile(r"[^\t\n -~]")
@@ -40,9 +34,9 @@ def reveal_controls(text: str) -> str:
 
 
 def decode_text(data: bytes, *, source: str) -> str:
-    """Decode UTF-8, UTF-16 or UTF-32 to text with LF line endings and no byte order mark.
+    """Decode UTF-8, or UTF-16 with a byte order mark, to text with LF line endings.
 
-    A lone CR counts as a line ending only in a file without LF. Legacy code pages are rejected, not guessed.
+    A lone CR counts as a line ending only in a file without LF. Other encodings are rejected, not guessed.
 
     Args:
         data: The contents of a file.
@@ -51,24 +45,20 @@ def decode_text(data: bytes, *, source: str) -> str:
     Raises:
         InvalidRequest: If the data is not valid text. The message never includes the contents.
     """
-    encoding = _detect_encoding(data)
     try:
-        text = data.decode(encoding).lstrip("\ufeff")
+        text: str = webencodings.decode(data, "utf-8", errors="strict")[0].lstrip("\ufeff")
     except UnicodeDecodeError as error:
-        line = data[: error.start].decode(encoding, "replace").count("\n") + 1
-        raise InvalidRequest(
-            f"{source} is not {encoding.upper()} text (line {line}, byte {error.start})", hint="save it as UTF-8"
-        ) from None
+        raise _refuse_encoding(source, lines_before=error.object.count(b"\n", 0, error.start)) from None
+    if "\0" in text:  # UTF-32, and UTF-16 without its mark, can decode without an error.
+        raise _refuse_encoding(source, lines_before=text.count("\n", 0, text.index("\0")))
     return text.replace("\r\n", "\n") if "\n" in text else text.replace("\r", "\n")
 
 
-def _detect_encoding(data: bytes) -> str:
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if data.startswith(mark):
-            return encoding
-    # Without a mark, UTF-16 is recognized by the zero byte in each ASCII character.
-    if len(data) % 2 == 0 and b"\0" in data:
-        for offset, encoding in ((1, "utf-16-le"), (0, "utf-16-be")):
-            if data[offset::2].count(0) > len(data) / 4:
-                return encoding
-    return "utf-8"
+def decode_lossily(data: bytes) -> str:
+    """Decode an agent program's file, whose invalid bytes that program also replaces."""
+    text: str = webencodings.decode(data, "utf-8", errors="replace")[0]
+    return text.replace("\0", "")
+
+
+def _refuse_encoding(source: str, *, lines_before: int) -> InvalidRequest:
+    return InvalidRequest(f"{source}, line {lines_before + 1}: the text is not valid UTF-8", hint="save it as UTF-8")

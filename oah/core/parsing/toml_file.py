@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 import tomllib
@@ -11,16 +10,12 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
+import tomli_w
+
 from oah.errors import InvalidRequest
 
 KeyPath = Sequence[str | int]
 
-_ENCODINGS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 _POSITION = re.compile(r" \(at (?:line (\d+), column \d+|end of document)\)")
 _REMEDIES = (
     (r"[\u201c\u201d\u2018\u2019]", "replace the typographic quotes with straight ones"),
@@ -105,19 +100,6 @@ def read_as_json(text: str) -> dict[str, Any]:
     return dict(json.loads(json.dumps(tomllib.loads(text), default=str)))
 
 
-def decode_file(name: str, content: bytes) -> str:
-    """Decode UTF-8, or the encoding that a byte order mark names. Raises InvalidRequest."""
-    encoding = next((each for mark, each in _ENCODINGS if content.startswith(mark)), "utf-8-sig")
-    try:
-        text = content.decode(encoding)
-    except UnicodeDecodeError as error:
-        text = content[: error.start].decode(encoding, errors="ignore") + "\0"
-    if "\0" in text:
-        line = text.partition("\0")[0].count("\n") + 1
-        raise InvalidRequest(f"{name}, line {line}: the text is not valid UTF-8", hint="save the file as UTF-8")
-    return text
-
-
 def _mask_texts(text: str) -> str:
     """Overwrite strings with letters and comments with spaces, so that all punctuation that is left is syntax."""
     return _STRING_OR_COMMENT.sub(lambda found: (" " if found[0][0] == "#" else "x") * len(found[0]), text)
@@ -161,26 +143,14 @@ def _refuse_long_keys(name: str, text: str, max_parts: int) -> None:
         raise InvalidRequest(f"{name}, line {number}: {problem}", hint="put a text that has dots in double quotes")
 
 
-def format_table(path: Sequence[str], table: Mapping[str, Any], *, inline_in: str) -> str:
-    """Write a table with its header, and then its inner tables. Those in a table named `inline_in` take one line."""
-    has_headers = path[-1] != inline_in
-    tables = {name: value for name, value in table.items() if isinstance(value, Mapping) and value and has_headers}
-    lines = [f"{_format_key(name)} = {format_value(value)}\n" for name, value in table.items() if name not in tables]
-    own = [f"[{'.'.join(map(_format_key, path))}]\n{''.join(lines)}"] if lines or not tables else []
-    return "\n".join(
-        (*own, *(format_table((*path, name), value, inline_in=inline_in) for name, value in tables.items()))
-    )
+def format_toml(document: Mapping[str, Any]) -> str:
+    """Write a file. TOML has no null, so such entries are left out."""
+    return tomli_w.dumps(_drop_nulls(document))
 
 
-def format_value(value: object) -> str:
-    """Write a value on one line. TOML has no null, so such entries are left out."""
+def _drop_nulls(value: Any) -> Any:
     if isinstance(value, Mapping):
-        entries = (f"{_format_key(name)} = {format_value(each)}" for name, each in value.items() if each is not None)
-        return "{" + ", ".join(entries) + "}"
+        return {name: _drop_nulls(each) for name, each in value.items() if each is not None}
     if isinstance(value, list | tuple):
-        return "[" + ", ".join(format_value(each) for each in value if each is not None) + "]"
-    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
-
-
-def _format_key(name: str) -> str:
-    return name if _BARE_KEY.fullmatch(name) else format_value(name)
+        return [_drop_nulls(each) for each in value if each is not None]
+    return value

@@ -13,7 +13,8 @@ from oah.core.model.repositories.environment_file import (
     EnvironmentFile,
     is_reserved_variable,
 )
-from oah.core.parsing.toml_file import TomlFile, decode_file, read_toml
+from oah.core.parsing.text import decode_text
+from oah.core.parsing.toml_file import TomlFile, read_toml
 from oah.core.specs.base import Body
 from oah.core.specs.files import refuse_fields_among_variables, validate_table
 from oah.core.specs.repository import RepositoryNames, RepositoryPath, RepositorySpec, Text
@@ -53,7 +54,7 @@ def read_file_text(name: str, content: bytes) -> str:
     """Decode a file's content. Raises InvalidRequest."""
     if len(content) > MAX_FILE_BYTES:
         raise InvalidRequest(f"{name} has more than {MAX_FILE_BYTES} bytes", hint="move long commands into scripts")
-    return decode_file(name, content)
+    return decode_text(content, source=name)
 
 
 def parse_environment_file(name: str, text: str, *, with_places: bool = False) -> EnvironmentFile:

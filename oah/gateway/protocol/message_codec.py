@@ -7,6 +7,7 @@ from datetime import timedelta
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.messaging.mailbox import SESSION_PREFIX
 from oah.core.model.messaging.message import Message, MessageMode, Priority, Sender, parse_priority
+from oah.core.parsing.timestamps import format_utc
 from oah.errors import InvalidRequest
 from oah.gateway.protocol import headers
 from oah.gateway.protocol.commands import Publish
@@ -72,7 +73,7 @@ def build_delivery_headers(message: Message, *, attempt: int = 1) -> bytes:
     reserved = [
         (headers.MSG_ID, str(message.seq)),
         (headers.PRIORITY, message.priority.label),
-        (headers.TIME, message.sent_at.isoformat(timespec="milliseconds").replace("+00:00", "Z")),
+        (headers.TIME, format_utc(message.sent_at, "milliseconds")),
     ]
     if attempt > 1:
         reserved.append((headers.ATTEMPT, str(attempt)))

@@ -59,9 +59,7 @@ class PrefixReservation:
         """Extend the reservation. Raises `Conflict` if another deployment has it, or `Unavailable`."""
         now = self._clock.monotonic()
         since = now if self._held_since is None else self._held_since
-        # A deployment of release 0.1.0 makes no reservation. Detect it by a leader and an epoch that SQL lacks.
-        other = find_other_deployment(self._store, self._broker) if self._held_since is None else None
-        holder = other or self._broker.reserve(self._deployment, held=timedelta(seconds=now - since), ttl=self._ttl)
+        holder = self._broker.reserve(self._deployment, held=timedelta(seconds=now - since), ttl=self._ttl)
         if holder != self._deployment:
             self._refusal = describe_conflict(holder)
             raise Conflict(self._refusal, code=CODE, hint=HINT)
@@ -79,10 +77,8 @@ class PrefixReservation:
 
 def find_other_deployment(store: RecoveryStore, broker: Broker) -> str | None:
     """Describe another live deployment that uses the key prefix, if any, without changing Redis."""
-    if (holder := broker.reserved_by()) is not None:
-        return None if holder == store.deployment_id() else holder
-    epoch, leader = broker.read_epoch().id, broker.leader()
-    return f"led by {leader}" if epoch and leader and not store.has_epoch(epoch) else None
+    holder = broker.reserved_by()
+    return None if holder is None or holder == store.deployment_id() else holder
 
 
 def describe_conflict(holder: str) -> str:

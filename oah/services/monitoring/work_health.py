@@ -54,7 +54,6 @@ def serialize_work_health(health: WorkHealth) -> documents.WorkHealth:
             for each in health.pools
         ],
         "rate_limited_runs": health.rate_limited_runs,
-        "copies_repositories": health.copies_repositories,
         "connections": None
         if slots is None
         else {"used": slots.used, "allowed": slots.allowed, "pooler": slots.pooler},

@@ -13,7 +13,6 @@ from click.testing import CliRunner
 
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.bootstrap.maintenance.storage_limits import build_storage_upkeep, open_session_storage
-from oah.cli.doctor.work_health import check_work_health
 from oah.cli.main import oah
 from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict
@@ -131,21 +130,6 @@ def test_session_keeps_its_own_copy_if_the_base_cannot_be_written(site):
     result = site.run()
     assert (result["code"], result["file_warnings"]) == (None, [])
     assert "its own copy" in str(result["warnings"]) and stored_bytes(site) > 500_000
-
-
-def test_upgraded_deployment_shares_only_after_a_confirmed_step(site, command):
-    def start_and_examine():
-        start_session(site, repository=site.repository(**SETUP))
-        store = SnapshotStore(site.resources.blobs, site.session)
-        record = store.read_pack(store.newest_first()[0].rpartition("/")[2])
-        findings = check_work_health(site.client.diagnosis()["health"])
-        return json.loads(record)["version"], [each.check for each in findings]
-
-    command("blobs share --off")
-    assert "ends the rollback" in command("blobs share", typed="n\n").stderr
-    assert start_and_examine() == (1, ["storage"]) and not any(site.resources.blobs.keys("bases/"))
-    command("blobs share --yes")
-    assert start_and_examine() == (2, [])
 
 
 def test_expired_snapshots_are_collected_without_another_save(site, storage):

@@ -57,7 +57,7 @@ def test_old_server_is_refused(real_server, monkeypatch):
 
 
 def reservation(name, broker, clock):
-    store = SimpleNamespace(deployment_id=lambda: name, has_epoch=lambda epoch: epoch == name)
+    store = SimpleNamespace(deployment_id=lambda: name)
     return PrefixReservation(store, broker, clock, ttl=TTL)
 
 
@@ -84,12 +84,3 @@ def test_running_deployment_regains_its_prefix_after_a_flush(broker, redis_serve
     first.renew()
     with pytest.raises(Conflict):
         second.renew()
-
-
-def test_released_deployment_is_recognized_by_its_leader(broker):
-    open_epoch(broker, "first")
-    broker.acquire_leadership("old-controller", lease=TTL)
-    with pytest.raises(Unavailable, match="old-controller"):
-        reservation("second", broker, ManualClock()).acquire()
-    reservation("first", broker, ManualClock()).acquire()
-    assert broker.reserved_by() == "first"

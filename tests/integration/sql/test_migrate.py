@@ -28,6 +28,7 @@ from oah.core.model.runs.run import OnBusy, OrderMode, RunStatus, StopReason
 from oah.errors import Broken, Unavailable
 from oah.ports.store.fleet.commands import CommandKind
 from oah.ports.store.protocol import RunFence
+from tests.compatibility.versions import PREVIOUS
 from tests.support.harnesses.store_driver import StoreDriver
 from tests.support.servers.servers_sql import PostgresServer
 
@@ -72,7 +73,7 @@ def test_migration_is_idempotent_and_concurrency_safe(empty_url: str) -> None:
 
 
 @pytest.mark.parametrize("is_new", [True, False])
-def test_only_a_new_database_shares_bases(empty_url: str, *, is_new: bool) -> None:
+def test_schema_serves_the_previous_release_and_no_older_one(empty_url: str, *, is_new: bool) -> None:
     store = open_store(empty_url)
     if not is_new:
         with store._database.migration_transaction() as connection:  # type: ignore[attr-defined]
@@ -80,7 +81,9 @@ def test_only_a_new_database_shares_bases(empty_url: str, *, is_new: bool) -> No
             configuration.attributes["connection"] = connection
             command.upgrade(configuration, "0018")
     store.migrate()
-    assert store.retention.shares_bases() == is_new
+    with store._database.read() as connection:
+        assert connection.exec_driver_sql("SELECT * FROM oah_schema_compatibility").all() == [(PREVIOUS,)]
+        assert connection.exec_driver_sql("SELECT * FROM storage_formats").all() == [("shared_bases",)]
     store.close()
 
 

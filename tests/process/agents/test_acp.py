@@ -19,9 +19,9 @@ from oah.errors import AgentError, InvalidRequest, LeaseError
 from oah.ports.agent import TurnRequest
 from oah.ports.store.fleet.commands import InputDelivery
 from oah.testing import processes
-from oah.testing.turns import HeldTurn
 from tests.support import eventually
 from tests.support.agents import acp_agent
+from tests.support.agents.turns import HeldTurn
 from tests.support.harnesses.terminals import Bench, bench, sleep_argument, sleeping_pids
 
 pytestmark = pytest.mark.expensive

@@ -12,8 +12,8 @@ from oah.adapters.agents.host_client.connection import boottime
 from oah.errors import AgentError, LeaseError, NotFound
 from oah.ports.agent import KillEscalation, TurnResult, TurnStatus
 from oah.testing import processes
-from oah.testing.turns import HeldTurn
 from tests.support import eventually
+from tests.support.agents.turns import HeldTurn
 from tests.support.harnesses.terminals import LONG, Bench, bench, sleep_argument, sleeping_pids
 from tests.support.waiting import until_exists
 

@@ -12,9 +12,11 @@ import pytest
 
 from oah.ports.agent import TurnRequest, TurnStatus
 from oah.testing import processes
-from oah.testing.ledger import LedgerRun, judge, read_ledger
-from oah.testing.turns import HeldTurn
 from tests.support import eventually
+from tests.support.agents import ledger_agent
+from tests.support.agents.fleet_agents import install_fleet_agents
+from tests.support.agents.turns import HeldTurn
+from tests.support.checks.ledger import LedgerRun, judge, read_ledger
 from tests.support.harnesses.terminals import QUICK_LADDER, Bench, bench, sleep_argument, sleeping_pids
 
 DONE, FAILED, CANCELLED, TIMED_OUT = TurnStatus.COMPLETED, TurnStatus.FAILED, TurnStatus.CANCELLED, TurnStatus.TIMED_OUT
@@ -22,7 +24,8 @@ DONE, FAILED, CANCELLED, TIMED_OUT = TurnStatus.COMPLETED, TurnStatus.FAILED, Tu
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
-    with bench(tmp_path_factory.mktemp("harness")) as made:
+    install_fleet_agents(profiles := tmp_path_factory.mktemp("profiles"))
+    with bench(tmp_path_factory.mktemp("harness"), profiles=profiles / "agents.d") as made:
         yield made
 
 
@@ -142,7 +145,7 @@ def test_ledger_agent_records_process_lifetimes(harness: Bench, tmp_path: Path) 
 def test_checker_detects_overlapping_attempts(harness: Bench, tmp_path: Path) -> None:
     """Negative control: the first attempt is still alive when the second starts."""
     ledger = tmp_path / "ledger"
-    agent = Path(__file__).parents[3] / "oah" / "testing" / "ledger_agent.py"
+    agent = ledger_agent.__file__
     text = f"""
 import os, subprocess, sys
 for attempt in ("1", "2"):

@@ -15,8 +15,8 @@ from oah.adapters.agents.drivers.base import PtyAgent
 from oah.adapters.agents.terminal.io import BUFFER_BYTES, PtyTerminal
 from oah.core.dialogue.terminal.live_output import LIMIT_NOTICE
 from oah.ports.agent import KillEscalation, TurnStatus
-from oah.testing.turns import HeldTurn
 from tests.support import eventually
+from tests.support.agents.turns import HeldTurn
 from tests.support.harnesses.terminals import LONG, Bench, bench
 
 READ_FOR_A_SECOND = "timeout --foreground 1 cat; echo $?"

@@ -13,8 +13,8 @@ from oah.adapters.agents.drivers import steering_queue
 from oah.adapters.agents.drivers.base import PtyAgent
 from oah.ports.agent import TurnResult, TurnStatus
 from oah.ports.store.fleet.commands import InputDelivery
-from oah.testing.turns import HeldTurn
 from tests.support import eventually
+from tests.support.agents.turns import HeldTurn
 from tests.support.harnesses.terminals import Bench, bench, pass_time
 from tests.support.waiting import until_exists
 

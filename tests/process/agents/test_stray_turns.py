@@ -8,9 +8,9 @@ import pytest
 
 from oah.adapters.agents.drivers.stray_turns import STRAY_TURN_WARNING
 from oah.adapters.agents.protocol import agent as protocol_agent
-from oah.testing.turns import HeldTurn
 from tests.support import eventually
 from tests.support.agents import acp_agent
+from tests.support.agents.turns import HeldTurn
 from tests.support.harnesses.terminals import bench
 
 PROFILE = f"""

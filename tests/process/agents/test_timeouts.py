@@ -9,7 +9,7 @@ import pytest
 
 from oah.core.model.runs.timeout import TimeoutReason
 from oah.ports.agent import TurnResult, TurnStatus
-from oah.testing.turns import HeldTurn
+from tests.support.agents.turns import HeldTurn
 from tests.support.harnesses.terminals import Bench, bench, sleep_argument, sleeping_pids
 
 # One process, because starting `sleep` for each frame uses enough CPU on a slow machine to count as progress.

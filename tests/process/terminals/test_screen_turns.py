@@ -26,8 +26,8 @@ from oah.core.model.runs.timeout import TimeoutReason
 from oah.errors import AgentError, Conflict, InvalidRequest
 from oah.ports.agent import TurnRequest, TurnResult, TurnStatus
 from oah.ports.store.fleet.commands import InputDelivery
-from oah.testing.turns import HeldTurn
 from tests.support import eventually
+from tests.support.agents.turns import HeldTurn
 from tests.support.harnesses.terminals import QUICK_LADDER, TESTING_AGENTS, Bench, bench, sleep_argument, sleeping_pids
 
 pytestmark = pytest.mark.expensive

@@ -17,8 +17,8 @@ from oah.core.dialogue.terminal.escapes import EscapeFilter, Query
 from oah.core.dialogue.terminal.query_replies import TerminalState, reply_to_query
 from oah.errors import AgentError
 from oah.ports.agent import KillEscalation, TurnRequest, TurnStatus
-from oah.testing.turns import HeldTurn
 from tests.support import eventually
+from tests.support.agents.turns import HeldTurn
 from tests.support.harnesses.terminals import (
     LONG,
     Bench,

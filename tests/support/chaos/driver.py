@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import TypeVar
 
 from oah.errors import Unavailable
-from oah.testing.ledger import Violation
-from oah.testing.verdict import find_violations
 from tests.support.chaos.facts import StateInspector, sample_steady_state
 from tests.support.chaos.failover import open_failover_environment
 from tests.support.chaos.plan import FaultKind, Plan, make_plan
 from tests.support.chaos.stage import ChaosEnvironment, open_chaos_environment
 from tests.support.chaos.users import ClientResults, Users
+from tests.support.checks.ledger import Violation
+from tests.support.checks.verdict import find_violations
 from tests.support.waiting import eventually
 
 T = TypeVar("T")

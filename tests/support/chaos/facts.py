@@ -21,11 +21,11 @@ from oah.client import Client
 from oah.core.policy.recovery.suspects import is_lost_repeatedly, is_suspect
 from oah.errors import Unavailable
 from oah.testing import processes
-from oah.testing.ledger import read_ledger
-from oah.testing.verdict import Facts, Promise, WaitSample, disagreements
 from tests.support.chaos.plan import CONTROLLERS, Plan
 from tests.support.chaos.stage import ChaosEnvironment
 from tests.support.chaos.users import ClientResults
+from tests.support.checks.ledger import read_ledger
+from tests.support.checks.verdict import Facts, Promise, WaitSample, disagreements
 from tests.support.waiting import eventually
 
 Counts = dict[str, dict[str, float]]

@@ -20,8 +20,8 @@ from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import OahError
 from oah.testing import processes
 from oah.testing.fleet import Fleet
-from oah.testing.profiles import install_testing_agents
 from tests.support.agents import acp_agent
+from tests.support.agents.fleet_agents import install_fleet_agents
 from tests.support.chaos.plan import ASKING, CONTROLLERS, LEASE, NEAR, POOLS, Action, FaultKind, resource_of
 from tests.support.harnesses.scenes import StoreProxies, create_store_proxies
 from tests.support.plugins.warm import warm
@@ -256,7 +256,7 @@ def create_fleet(
     directory: Path, database_url: str, redis_url: str, settings: dict[str, str], *, near: dict[str, str]
 ) -> Fleet:
     """Build the fleet under test. `near` holds additional settings for `worker-1`."""
-    install_testing_agents(directory / "d")
+    install_fleet_agents(directory / "d")
     argv = json.dumps([sys.executable, "-I", "-S", acp_agent.__file__])
     (directory / "d" / PROFILES_DIR / f"{ASKING}.toml").write_text(f'name = "{ASKING}"\nkind = "acp"\nargv = {argv}\n')
     own: dict[str, dict[str, str]] = {name: {"OAH_WORKER__POOL": pool} for name, pool in POOLS.items()}

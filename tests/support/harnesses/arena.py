@@ -21,10 +21,12 @@ import psycopg
 from psycopg.rows import dict_row
 
 from oah.errors import OahError
-from oah.testing import ledger_agent, processes, verdict
+from oah.testing import processes
 from oah.testing.fleet import Fleet
-from oah.testing.ledger import LedgerReader, LedgerRun, Line, Violation, judge
-from oah.testing.profiles import install_testing_agents
+from tests.support.agents import ledger_agent
+from tests.support.agents.fleet_agents import install_fleet_agents
+from tests.support.checks import verdict
+from tests.support.checks.ledger import LedgerReader, LedgerRun, Line, Violation, judge
 from tests.support.plugins.warm import warm
 from tests.support.servers.servers_redis import RealServer, valkey_binary
 from tests.support.servers.servers_sql import PostgresServer
@@ -242,7 +244,7 @@ def open_fleet_harness(
         redis = RealServer("valkey", valkey_binary())
         stack.callback(redis.remove)
         redis.start()
-        install_testing_agents(directory / "d")
+        install_fleet_agents(directory / "d")
         url = server.url(database)
         if own is not None:
             options["own"] = own(directory, url, redis)

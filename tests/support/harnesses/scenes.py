@@ -27,8 +27,8 @@ from oah.client import Client
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.testing import processes
 from oah.testing.fleet import Fleet
-from oah.testing.ledger import LedgerReader, Line, judge
-from oah.testing.profiles import install_testing_agents, ledger_runs
+from tests.support.agents.fleet_agents import install_fleet_agents
+from tests.support.checks.ledger import LedgerReader, Line, judge, ledger_runs
 from tests.support.plugins.warm import warm
 from tests.support.servers.proxy import Commits, Proxy
 from tests.support.servers.servers_redis import RealServer
@@ -418,7 +418,7 @@ def open_outage_harness(
             server.start()
             near.heal()
             far.heal()
-        install_testing_agents(directory / "d")
+        install_fleet_agents(directory / "d")
         for name, text in (profiles or {}).items():
             (directory / "d" / PROFILES_DIR / f"{name}.toml").write_text(text)
         fleet = Fleet(

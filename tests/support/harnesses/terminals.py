@@ -22,7 +22,7 @@ from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.ports.agent import AgentSpec, KillEscalation, TurnRequest, TurnResult
 from oah.ports.terminal import SpawnSpec
 from oah.testing import processes
-from oah.testing.turns import HeldTurn
+from tests.support.agents.turns import HeldTurn
 from tests.support.waiting import eventually
 
 TESTING_AGENTS = Path(__file__).parents[3] / "oah" / "testing" / "agents.d"

@@ -223,7 +223,7 @@ def test_steps(call: Oah) -> None:
 def test_submit_rejects_non_utf8_input(call: Oah) -> None:
     result, api = call("run", "submit", "ses_1", "-", routes=ACCEPT, stdin=b"caf\xe9")
     assert result.exit_code == 2
-    assert "not UTF-8" in result.stderr
+    assert "not valid UTF-8" in result.stderr
     assert not api.requests
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 import httpx
 import pytest
 
+from oah import __version__
 from oah.client import AsyncClient, Client, KeyedSession, ask_in_terminal
 from oah.client.async_transport import AsyncTransport
 from oah.client.transport import Transport
@@ -19,6 +20,7 @@ EVENTS = [
     ("run.output", {"text": "two"}),
     ("run.completed", {}),
 ]
+RELEASE = {"oah-version": __version__}
 STEPS = ["sessions", "runs", "events", "run_1", "input", "result", "output", "ses_1"]
 """The last part of the path of each request."""
 
@@ -57,11 +59,12 @@ class Api:
         if step == "input":
             return self.answer(json.loads(request.content)["input"])
         if step == "output":
-            return httpx.Response(200, text="one two")
+            return httpx.Response(200, text="one two", headers=RELEASE)
         run = {"status": "completed" if self.answers else "waiting_tool", "output": "one", "output_complete": False}
         question = None if self.answers else QUESTION | {"answered": False}
         name = "ses_1" if step == "sessions" else "run_1"
-        return httpx.Response(200, json={"id": name, "result": "signalled", "question": question, **run})
+        document = {"id": name, "result": "signalled", "question": question, **run}
+        return httpx.Response(200, json=document, headers=RELEASE)
 
     def stream(self, after):
         events = list(enumerate(EVENTS, start=1))[after : None if self.answers else 2]

@@ -16,12 +16,10 @@ groups:
           max by (cluster, namespace, oah_deployment, pool, lane) (label_replace(oah_lane_without_worker_sessions, "pool", "$1", "lane", "(.*)/.*"))
             or (oah:unserved_lanes and on (cluster, namespace, oah_deployment) last_over_time(oah_sessions_without_place[90s])
               unless on (cluster, namespace, oah_deployment) oah_sessions_without_place)
-      # A worker before 0.8.0 exports no name, so its address stands in.
       - record: oah:worker_names
         expr: |
           topk by (cluster, namespace, oah_deployment, instance) (1, oah_worker_info
-            or on (cluster, namespace, oah_deployment, instance) last_over_time(oah_worker_info[1h])
-            or on (cluster, namespace, oah_deployment, instance) label_replace(last_over_time(oah_build_info[1h]), "worker", "$1", "instance", "(.*)"))
+            or on (cluster, namespace, oah_deployment, instance) last_over_time(oah_worker_info[1h]))
       - alert: OahNoLeader
         expr: |
           (count by (cluster, namespace, oah_deployment) (oah_build_info or up{oah_deployment!=""})
@@ -153,12 +151,8 @@ groups:
           summary: "Messages are not reaching agents that are ready for them"
           runbook_url: docs/how-to/runbooks.md#oahmessagesoverdue
           dashboard_url: /d/oah-mail?viewPanel=53702&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
-      # The second condition serves releases before 0.8.0, which list no problems.
       - alert: OahQuarantine
-        expr: |
-          oah:problems{kind="quarantine"}
-            or (sum by (cluster, namespace, oah_deployment) (increase(oah_runs_quarantined_total[15m])) > 0
-              unless on (cluster, namespace, oah_deployment) last_over_time(oah_problems[1h]))
+        expr: oah:problems{kind="quarantine"}
         labels: {severity: warning}
         annotations:
           summary: "Runs{{ with $labels.workspace }} of workspace {{ . }}{{ end }} were quarantined after losing their worker"
@@ -406,12 +400,8 @@ groups:
           summary: "Retention is more than six hours behind for {{ $labels.what }}"
           runbook_url: docs/how-to/runbooks.md#oahretentionbehind
           dashboard_url: /d/oah-stores?viewPanel=41915&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
-      # The second condition serves releases before 0.8.0, which list no problems.
       - alert: OahRunsFailing
-        expr: |
-          max by (cluster, namespace, oah_deployment, pool) (oah:problems{kind="failing_pool"})
-            or (max by (cluster, namespace, oah_deployment, pool) (last_over_time(oah_pool_failing[90s])) > 0
-              unless on (cluster, namespace, oah_deployment) last_over_time(oah_problems[1h]))
+        expr: max by (cluster, namespace, oah_deployment, pool) (oah:problems{kind="failing_pool"})
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from oah.adapters.agents.direct.base import CAPABILITIES, DirectClient, OnResponse, complete
 from oah.adapters.agents.direct.connection import LineConnection
 from oah.adapters.agents.protocol.interface import Call
-from oah.core.dialogue.config.versions import is_older
 from oah.core.dialogue.direct import claude
 from oah.core.dialogue.direct.claude_permissions import Site
 from oah.core.dialogue.direct.content import build_form
@@ -19,6 +18,7 @@ from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_te
 from oah.core.dialogue.protocol.steps import SUBAGENT_FIELD
 from oah.core.dialogue.protocol.turn import RpcError
 from oah.core.dialogue.user_configuration import OWN_MODE
+from oah.core.parsing.versions import is_older
 
 STATE_EVENTS_ENV = {"CLAUDE_CODE_EMIT_SESSION_STATE_EVENTS": "1"}
 _NO_STATE_WARNING = "the program does not report when it is idle, so the run may have ended before its subagents"

@@ -10,14 +10,12 @@ from sqlalchemy import Connection, case, exists, func, select, text
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.postgres.diagnostics import CONNECTIONS
 from oah.adapters.sql.runs.listing import in_workspace
-from oah.adapters.sql.schema.blobs import SHARED_BASES, storage_formats
 from oah.adapters.sql.schema.runs import ACTIVE, ENDED, IS_UNSAVED, run_attempts, runs, sessions
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.runs.run import RunStatus
 from oah.core.policy.monitoring.failure_rates import MAX_RUNS, WINDOW, PoolOutcomes
 from oah.ports.store.monitoring.activity import ConnectionSlots, WorkHealth
 
-_RECENT_SESSIONS = 100
 _YOUNG_ATTEMPT = timedelta(minutes=1)
 
 
@@ -40,15 +38,6 @@ def read_work_health(connection: Connection, workspace_id: WorkspaceId | None) -
         sleeping_runs=connection.execute(active.where(runs.c.claim_token.is_(None))).scalar_one(),
         rate_limited_runs=connection.execute(active.where(is_held)).scalar_one(),
         connections=_read_slots(connection) if has_slots else None,
-        copies_repositories=workspace_id is None and _copies_repositories(connection),
-    )
-
-
-def _copies_repositories(connection: Connection) -> bool:
-    if connection.scalar(select(exists().where(storage_formats.c.name == SHARED_BASES))):
-        return False
-    return any(
-        connection.scalars(select(sessions.c.checkout).order_by(sessions.c.id.desc()).limit(_RECENT_SESSIONS)).all()
     )
 
 

@@ -18,9 +18,8 @@ blob_chunks = Table(
     Column("data", LargeBinary, nullable=False),
 )
 
-# Formats that earlier releases cannot read. A new database has all of them. After an upgrade, an operator adds them.
+# Unused. Drop it once no process of 0.11.0 can run, because those read it.
 storage_formats = Table("storage_formats", metadata, Column("name", Text, primary_key=True))
-SHARED_BASES = "shared_bases"
 
 # Written when retention deletes runs of an open session.
 # See `Activity` in `oah/core/policy/maintenance/idle_sessions.py`.

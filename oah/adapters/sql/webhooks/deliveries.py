@@ -24,6 +24,7 @@ from oah.adapters.sql.webhooks.endpoints import PENDING, audit_webhook, lock_web
 from oah.adapters.sql.webhooks.payloads import build_webhook_payload
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.event import EventType
+from oah.core.parsing.timestamps import format_utc
 from oah.core.policy.webhooks.delivery import TEST_EVENT, AbandonDelivery, Delivered, RetryDelivery
 from oah.errors import Conflict, NotFound
 from oah.ports.store.maintenance.dead_letters import DeadLetterKind, DeadLetterState
@@ -429,4 +430,4 @@ def delivery_from_row(row: Sequence[Any]) -> WebhookDelivery:
 
 
 def _format_timestamp(timestamp: Any) -> str:
-    return to_datetime(timestamp).isoformat(timespec="microseconds").replace("+00:00", "Z")
+    return format_utc(to_datetime(timestamp), "microseconds")

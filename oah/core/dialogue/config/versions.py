@@ -6,7 +6,6 @@ import re
 from collections.abc import Sequence
 
 _VERSION = re.compile(r"(?<![\w.])v?(\d+(?:\.\d+)+[\w.+-]*)")
-_NUMBERS = re.compile(r"\d+(\.\d+)*")
 
 
 def extract_version(text: str) -> str | None:
@@ -18,13 +17,3 @@ def extract_version(text: str) -> str | None:
 def is_supported_version(version: str, known: Sequence[str]) -> bool:
     """Return whether the version matches a known prefix. An empty list accepts every version."""
     return not known or any(f"{version}.".startswith(prefix) for prefix in known)
-
-
-def is_older(version: str, other: str) -> bool:
-    """Return whether a version precedes another. Suffixes such as `-beta` do not count."""
-    return _parse_numbers(version) < _parse_numbers(other)
-
-
-def _parse_numbers(version: str) -> tuple[int, ...]:
-    found = _NUMBERS.match(version)
-    return tuple(map(int, found[0].split("."))) if found else ()

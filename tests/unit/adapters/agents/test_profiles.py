@@ -21,7 +21,7 @@ def test_windows_file_with_loose_spelling_loads(tmp_path: Path, encoding: str) -
     ("rest", "cause"),
     [
         (b"argv = ", "Invalid value"),
-        (b"# caf\xe9", "not UTF-8 text (line 3"),
+        (b"# caf\xe9", "line 3: the text is not valid UTF-8"),
         (b'[[answers]]\naction = "allow"\nmatches = "("', "("),
         (b'[[answers]]\naction = ["allow"]', "codex answer rule 1: action must be one of"),
     ],

@@ -7,7 +7,7 @@ import pytest
 from oah.adapters.inprocess.noop import AgentsByProfile, NoopAgentFactory
 from oah.errors import NotFound
 from oah.ports.agent import AgentSpec, TurnRequest, TurnStatus
-from oah.testing.turns import HeldTurn
+from tests.support.agents.turns import HeldTurn
 
 
 def spec(profile: str = "noop") -> AgentSpec:

@@ -73,5 +73,5 @@ def test_workspace_name_selects_a_directory_unless_it_could_be_an_id(tmp_path: P
 
 def test_unreadable_secret_does_not_fall_back(tmp_path: Path) -> None:
     (tmp_path / "A").write_bytes(b"caf\xe9")
-    with pytest.raises(AgentError, match="secret A: the file is not UTF-8"):
+    with pytest.raises(AgentError, match="secret A: the file, line 1: the text is not valid UTF-8"):
         WorkerSecrets(tmp_path, {"A": "global"}).get_secret("A", WS)

@@ -21,20 +21,25 @@ spaces = st.sampled_from(["", " ", "\t", "\xa0"])
 @given(
     st.lists(st.text(st.characters(codec="utf-8", exclude_characters="\r\n\0\ufeff"))),
     st.sampled_from(["\n", "\r\n", "\r"]),
-    st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-32"]),
+    st.sampled_from(["utf-8", "utf-8-sig", "utf-16"]),
 )
 def test_text_is_the_same_in_every_encoding(lines: list[str], newline: str, encoding: str) -> None:
     assert decode_text(newline.join(lines).encode(encoding), source="f") == "\n".join(lines)
 
 
-@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
-def test_utf16_is_recognized_without_a_byte_order_mark(encoding: str) -> None:
-    assert decode_text("echo é一\r\n".encode(encoding), source="f") == "echo é一\n"
-
-
-def test_legacy_encoding_is_rejected_with_its_position() -> None:
-    with pytest.raises(InvalidRequest, match=r"job is not UTF-8 text \(line 2, byte 5\)"):
-        decode_text(b"a\ncaf\xe9", source="job")
+@pytest.mark.parametrize(
+    ("data", "line"),
+    [
+        *(("a\nb".encode(encoding), 1) for encoding in ("utf-32", "utf-32-be", "utf-32-le")),
+        *(("a\nb".encode(encoding), 1) for encoding in ("utf-16-le", "utf-16-be")),
+        ("a\ncafé".encode("cp1252"), 2),
+        (b"a\nb\0c\0", 2),
+    ],
+)
+def test_other_encodings_are_rejected_with_the_file_and_the_cure(data: bytes, line: int) -> None:
+    with pytest.raises(InvalidRequest, match=f"job, line {line}: the text is not valid UTF-8") as refusal:
+        decode_text(data, source="job")
+    assert refusal.value.hint == "save it as UTF-8"
 
 
 @seed(1)

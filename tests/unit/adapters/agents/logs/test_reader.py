@@ -15,8 +15,8 @@ from oah.adapters.agents.logs.reader import SignalReader
 from oah.core.dialogue.config.program import StartFile
 from oah.errors import InvalidRequest
 from oah.ports.agent import AgentSpec, TurnRequest
-from oah.testing.turns import HeldTurn
 from tests.support.agents.agent_specs import open_files
+from tests.support.agents.turns import HeldTurn
 from tests.support.samples.profiles import parse_profile
 
 TEXT = """

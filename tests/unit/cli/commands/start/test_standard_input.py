@@ -98,7 +98,7 @@ def test_invalid_bytes_in_a_log_are_escaped(pipe, capsys):
 def test_binary_input_is_refused(pipe):
     pipe.buffer.write(b"\x89PNG\r\n\x1a\n\0")
     pipe.close()
-    with pytest.raises(InvalidRequest, match="not UTF-8"):
+    with pytest.raises(InvalidRequest, match="not valid UTF-8"):
         StandardInput(None).read_context(lambda: True)
 
 

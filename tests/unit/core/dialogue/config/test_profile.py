@@ -79,7 +79,7 @@ def test_a_later_profile_replaces_an_earlier(tmp_path: Path) -> None:
     profiles = load_profiles(TESTING_AGENTS, tmp_path)
     assert profiles["shell"].argv[0] == "zsh"
     assert profiles["exec"].kind is Kind.NOOP
-    assert {"scripted", "ledger"} <= set(profiles)
+    assert {"scripted", "inky"} <= set(profiles)
 
 
 def test_invalid_toml_is_refused_with_its_file(tmp_path) -> None:

@@ -107,11 +107,11 @@ def test_watch_that_is_true_keeps_the_default_options():
     assert parse(f"{DEFAULTS}watch = true")["a"]["watch"] == {"session": {"agent": "coder"}}
 
 
-def test_export_shares_no_url_and_writes_a_secrets_reference_on_one_line():
+def test_export_shares_no_url_and_keeps_a_secrets_reference():
     entry = {"url": "https://a.test/a", "env": {"KEY": {"secret": "KEY"}}}
     alone, together = format_manifest({"a": entry}), format_manifest({"a": entry, "b": entry})
     assert ("[defaults" in alone, together.count("https://a.test/a")) == (False, 2)
-    assert all('KEY = {secret = "KEY"}' in each for each in (alone, together))
+    assert [parse_manifest("export", each)["a"]["env"] for each in (alone, together)] == [entry["env"]] * 2
 
 
 @pytest.mark.parametrize(

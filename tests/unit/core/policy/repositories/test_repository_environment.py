@@ -45,7 +45,7 @@ def resolve(defaults=None, stored_env=None, **fields):
     )
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("ending", ["\n", "\r\n", "\r"])
 def test_file_is_read_as_editors_save_it(encoding, ending):
     file = parse(TEXT.replace("\n", ending).encode(encoding))
@@ -61,7 +61,7 @@ def test_file_is_read_as_editors_save_it(encoding, ending):
         (b"check: make", "Expected '='", "not YAML"),
         ("check = \u201cmake\u201d".encode(), "Invalid value", "typographic"),
         (b'check = "grep \\d"', "", "single quotes"),
-        (b'check = "caf\xe9"', "not valid UTF-8", "save the file"),
+        (b'check = "caf\xe9"', "not valid UTF-8", "save it as UTF-8"),
         ('check = "make\u00a0test"'.encode(), "no-break space", "ordinary space"),
         (b"check = 1", "check: ", "fields are"),
         (b'setup_inputs = [\n"a",\n"../b"]', "below the top", "fields are"),

@@ -192,20 +192,9 @@ def test_rules_defer_incomplete_dialog_to_user() -> None:
     assert decide(question(whole=False), of({**DENY_RM, "names": ["other"]}, ALLOW_ALL)) == AskUser()
 
 
-@pytest.mark.parametrize(
-    ("rule", "name", "applies"),
-    [
-        ({"names": ("unknown",)}, "hooks", True),
-        ({"names": ("unknown",)}, "permission", False),
-        ({"names": ("other",)}, "hooks", False),
-        ({"names": ("unknown",), "pattern": re.compile("")}, "hooks", False),
-        ({"names": ("unknown",), "kinds": (DialogKind.QUESTION,)}, "hooks", True),
-        ({"names": ("unknown",), "kinds": (DialogKind.PERMISSION,)}, "hooks", True),
-        ({"names": ("unknown",), "kinds": (DialogKind.TRUST,)}, "hooks", False),
-    ],
-)
-def test_rule_for_unknown_dialogs_still_covers_those_that_now_have_a_name(rule, name, applies) -> None:
-    assert Rule(Action.DENY, "old", **rule).matches(question(name=name)) is applies
+@pytest.mark.parametrize("name", ["mcp-servers", "hooks", "bypass-permissions", "mcp-tool", "plan", "ask-user"])
+def test_rule_for_unknown_dialogs_approves_no_named_dialog(name) -> None:
+    assert decide(question(name=name), of({"action": "allow", "names": ["unknown"]})) == AskUser()
 
 
 def test_deny_pattern_sees_a_continued_line_both_whole_and_split() -> None:
