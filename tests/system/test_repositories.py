@@ -347,8 +347,19 @@ def test_credentials_stay_away_from_the_agent_and_secrets_from_the_server(fleet,
     turn(fleet, session, "echo $KEY > leak", "publish_contains_secret", publish={})
     turn(fleet, session, "rm leak; date > b", publish={})
     history = "echo $KEY > leak; git add leak; git commit -m add; rm leak"
-    turn(fleet, session, history, "publish_contains_secret", publish={})
+    assert "folded" in str(turn(fleet, session, history, publish={})["warnings"])
     assert len(repo.commits(session)) == 2
+
+
+def test_replaced_line_stays_private_and_earlier_commits_keep_their_ids(fleet, repo):
+    session = open_session(fleet, repo)
+    first = turn(fleet, session, "echo a > a; git add a; git commit -qm A; git rev-parse HEAD")
+    turn(fleet, session, "echo KEY=hunter2 > settings; git add settings; git commit -qm 'Add hunter2'")
+    turn(fleet, session, "echo KEY=env > settings")
+    finish(fleet, fleet.client.publish(session, title="Read the key"))
+    assert repo.commits(session) == ["Read the key", "A"]
+    history = repo.git("log", "-p", f"origin/oah/{session}")
+    assert ("hunter2" in history, fleet.client.output(first["id"]).strip() in history) == (False, True)
 
 
 def test_each_failure_before_the_turn_has_its_own_error(fleet, gitea, repo):
