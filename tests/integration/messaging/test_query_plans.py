@@ -93,6 +93,7 @@ WORK = {
     "lease of a new group": lambda mail: mail.lease(BOX, "new", limit=10),
     "ack": lambda mail: mail.store.queue_groups.settle_lease(BOX, "lease5", ack=True),
     "nack": lambda mail: mail.store.queue_groups.settle_lease(BOX, "lease6", ack=False, delay=MINUTE),
+    "finish": lambda mail: [mail.store.queue_groups.finish_message(BOX, "g", 7) for _ in range(2)],
     "extend": lambda mail: mail.store.queue_groups.extend_leases("h1", lease=MINUTE),
     "ended": lambda mail: mail.store.message_expiry.find_mailboxes_with_expired_leases(
         [BOX, *(MailboxId(f"mbx_{n}") for n in range(1, 200))]

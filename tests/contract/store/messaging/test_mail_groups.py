@@ -380,3 +380,29 @@ def test_lease_skips_concurrently_expired_message(mail: MailDriver, monkeypatch:
     [leased] = mail.lease(box, limit=1)
     assert leased.message.payload == b"lasting"
     assert mail.store.message_expiry.sweep_mailboxes().messages == 1
+
+
+def test_finished_message_stays_until_every_group_has_finished_it(mail: MailDriver) -> None:
+    box = filled(mail, 3)
+    finish = mail.store.queue_groups.finish_message
+    for group in ("billing", "shipping"):
+        mail.lease(box, group, limit=2)
+    assert [finish(box, "billing", seq) for seq in (1, 1, 3, 9)] == [True, False, None, None]
+    assert [finish(box, group, 1) for group in ("unknown", "shipping", "shipping")] == [None, True, None]
+    assert finish(MailboxId("mbx_gone"), "billing", 2) is None
+
+
+def test_only_the_first_waiting_message_of_a_departed_member_uses_an_attempt(mail: MailDriver) -> None:
+    box = filled(mail, 4)
+    mail.lease(box, holder="h1", limit=4)
+    mail.store.queue_groups.release_holder("h1", waiting=[9, 3, 2, 4])
+    assert [each.attempt for each in mail.lease(box, holder="h2", limit=4)] == [2, 1, 2, 1]
+
+
+def test_batch_ends_at_a_message_that_has_used_enough_attempts(mail: MailDriver) -> None:
+    box = filled(mail, 3)
+    groups = mail.store.queue_groups
+    options = {"holder": "h1", "limit": 3, "lease": MINUTE, "most_attempts": 5, "end_at_attempts": 1}
+    assert seqs(groups.lease_messages(box, "g", **options)) == [1, 2, 3]
+    groups.release_holder("h1", waiting=[2, 1, 3])
+    assert seqs(groups.lease_messages(box, "g", **options)) == [1, 2]
