@@ -56,11 +56,12 @@ class BusDatabase(ABC):
             yield connection, self._begin(connection, _POSTGRES_BEGIN)
 
     @contextmanager
-    def locked(self, name: str) -> Iterator[tuple[Connection, int]]:
-        """Open a write transaction that excludes others of the same name, and yield it with the database's time."""
-        key = zlib.crc32(f"{self.tables.outbox.name}/{name}".encode())
+    def locked(self, *names: str) -> Iterator[tuple[Connection, int]]:
+        """Open a write transaction that excludes others with any of the names. Yield it with the database's time."""
+        keys = [zlib.crc32(f"{self.tables.outbox.name}/{name}".encode()) for name in sorted(names)]
         with self.write() as connection:
-            yield connection, self._begin(connection, _POSTGRES_LOCK, key=key)
+            times = [self._begin(connection, _POSTGRES_LOCK, key=key) for key in keys]
+            yield connection, times[-1]
 
     def _begin(self, connection: Connection, statement: str, **parameters: int) -> int:
         if not self.is_postgres:

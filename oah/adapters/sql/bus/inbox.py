@@ -17,8 +17,8 @@ from oah.adapters.sql.bus.repeats import Repeats
 from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.sql.schema.bus_messages import OPEN, RECEIVED
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.messaging.bus import BATCH_SIZE, InboxState, MessageKind
-from oah.core.policy.messaging.bus import load_envelope
+from oah.core.model.messaging.bus import BATCH_SIZE, ERASED, Envelope, InboxState, MessageKind
+from oah.core.policy.messaging.bus import encode_frame, load_envelope
 from oah.errors import Unauthorized
 from oah.ports.store.maintenance.dead_letters import DeadLetterKind, NewDeadLetter
 from oah.ports.store.messaging.bus import Arrival, Completion, InboxMessage
@@ -190,6 +190,14 @@ class SqlInbox:
         if rows:
             connection.execute(update(self._table).where(self._database.among(self._c.seq, rows)).values(**values))
 
+    def store_erased(
+        self, connection: Connection, request: Envelope, workspace: str, now: int, *, target: str | None
+    ) -> None:
+        """Record a blank request, so that every later message with its ID is a duplicate. Requires the owner's lock."""
+        arrival = Arrival(encode_frame(request), 0, request, InboxState.CONSUMED, workspace, target=target)
+        row = self._build_row(_identify(arrival), arrival, now) | {"route": "", "error_code": ERASED}
+        self._database.insert_missing(connection, self._table, [row])
+
     def _close(self, connection: Connection, rows: Collection[int], now: int, **values: Any) -> None:
         self.update_rows(connection, rows, finished_at=now, deadline=None, due_at=None, token=None, **values)
 
@@ -198,6 +206,8 @@ class SqlInbox:
 
         Two kinds of row are provisional. A locally created response is overwritten with the real one. A request that
         was refused as unauthorized is deleted, so that its repeat counts as new.
+
+        The response or cancellation of an erased request counts as known, so that its content is not stored again.
         """
         c = self._c
         query = select(c.correlation_id, c.kind, c.workspace_id, c.position, c.seq, c.target, c.error_code).where(
@@ -205,6 +215,9 @@ class SqlInbox:
         )
         positions = {}
         for row in connection.execute(query).all():
+            if row.error_code == ERASED:
+                later = [(row[0], kind, row[2]) for kind in (MessageKind.RESPONSE.value, MessageKind.CANCEL.value)]
+                positions.update({each: arrivals[each].position for each in later if each in arrivals})
             if (arrival := arrivals.get(identity := (row[0], row[1], row[2]))) is None:
                 continue
             if row.kind == MessageKind.RESPONSE and row.target == LOCAL:
@@ -248,7 +261,7 @@ class SqlInbox:
             "workspace_id": identity[2],
             "message_id": envelope.id if envelope else "",
             "trace_id": envelope.trace_id if envelope else "",
-            "route": f"{arrival.workspace}/{envelope.capability}/{envelope.route}" if envelope else "",
+            "route": build_route_column(arrival.workspace, envelope.capability, envelope.route) if envelope else "",
             "state": str(arrival.state),
             "deadline": arrival.deadline,
             "position": arrival.position,
@@ -275,6 +288,11 @@ class SqlInbox:
                 for key, count in duplicates.items()
             ],
         )
+
+
+def build_route_column(workspace: str, capability: str, route: str) -> str:
+    """Return the value that identifies a route in an inbox."""
+    return f"{workspace}/{capability}/{route}"
 
 
 def _identify(arrival: Arrival) -> _Identity:

@@ -156,7 +156,8 @@ class SqlOutbox:
                 state=OutboxState.DISPATCHING, token=token, due_at=now + lease // MICROSECOND, attempts=c.attempts + 1
             )
             frames = {row[0]: row[1] for row in connection.execute(claim.returning(c.seq, c.frame)).all()}
-        return ClaimedBatch(token, rows, [frames[row] for row in rows])
+        rows = [row for row in rows if row in frames]  # Pruning does not take the lock.
+        return ClaimedBatch(token, rows, [frames[row] for row in rows]) if rows else None
 
     def mark_acked(self, batch: ClaimedBatch, generation: str, position: int) -> int:
         acked = self._update(self._held_by(batch)).values(

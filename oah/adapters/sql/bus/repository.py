@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import cached_property
 
 from sqlalchemy import Connection, bindparam, exists, func, null, select, text, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.bus.database import BusDatabase
+from oah.adapters.sql.bus.erasure import RequestEraser
 from oah.adapters.sql.bus.inbox import WORKSPACE_LIMIT, SqlInbox
 from oah.adapters.sql.bus.operations import BusOperations, reset_dead_rows
 from oah.adapters.sql.bus.outbox import SqlOutbox, dead_letter_subject
@@ -26,8 +27,8 @@ from oah.adapters.sql.schema.bus import bus_handlers, bus_routes, bus_tables
 from oah.adapters.sql.schema.bus_messages import OPEN
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters
 from oah.adapters.sql.schema.runs import api_keys, runs, sessions
-from oah.core.model.ids import SessionId
-from oah.core.model.messaging.bus import AGENTS, BATCH_SIZE, MAX_PAYLOAD_BYTES, InboxState
+from oah.core.model.ids import RunId, SessionId
+from oah.core.model.messaging.bus import AGENTS, BATCH_SIZE, MAX_PAYLOAD_BYTES, RELAY, InboxState
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.messaging.bus import load_envelope
 from oah.errors import Conflict, Forbidden, OahError
@@ -79,6 +80,15 @@ class BusRepository:
     @cached_property
     def _runtime_inbox(self) -> SqlInbox:
         return self.inbox(AGENTS)
+
+    @cached_property
+    def _eraser(self) -> RequestEraser:
+        return RequestEraser(
+            database=self._bus,
+            relay_inbox=self.inbox(RELAY),
+            relay_outbox=self.outbox(RELAY),
+            runtime_inbox=self._runtime_inbox,
+        )
 
     def outbox(self, owner: str) -> SqlOutbox:
         return SqlOutbox(self._bus, owner, self._telemetry)
@@ -227,6 +237,12 @@ class BusRepository:
             for row, workspace, frame, run_id in rows
         )
         return [result for result in results if result.status not in _LIVE_STATUSES]  # It may have been requeued.
+
+    def erase_route_requests(self, session_ids: Collection[SessionId], *, before: datetime) -> None:
+        self._eraser.erase_route_requests(session_ids, before=before)
+
+    def erase_run_requests(self, run_ids: Collection[RunId]) -> None:
+        self._eraser.erase_run_requests(run_ids)
 
     def status(self, workspace: str | None, *, history: bool = True) -> BusStatus:
         return BusOperations(self._bus, workspace=workspace).status(history=history)

@@ -16,6 +16,10 @@ RESPONSE_STREAM = "resp_in"
 AGENTS = "agents"
 """Address of the built-in runtime, which turns requests into runs."""
 RELAY = "relay"
+ROUTE_LABEL = "bus.route"
+"""The label of a session that names its route."""
+ERASED = "erased"
+"""The error code of a request whose session was erased, and the placeholder for its route."""
 OUTAGE_CODES = ("bus_unavailable", "backpressure", "bus_forbidden")
 """Error codes that describe the broker and not the message."""
 
@@ -81,6 +85,7 @@ class ResponseStatus(StrEnum):
     EXPIRED = "expired"
     REJECTED = "rejected"
     DEAD_LETTERED = "dead_lettered"
+    ERASED = "erased"
 
 
 class Envelope(NamedTuple):

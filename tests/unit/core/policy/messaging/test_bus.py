@@ -127,3 +127,8 @@ def test_any_outcome_fits_into_a_valid_response(given, expected):
     response = bus.build_response(REQUEST, ResponseStatus.FAILED, source="agents", **given)
     assert bus.decode_frame(bus.encode_frame(response)).envelope == response
     assert expected.items() <= response._asdict().items()
+
+
+def test_erased_response_travels_with_a_status_that_every_caller_knows():
+    frame = bus.encode_frame(bus.build_erased_response(REQUEST))
+    assert (json.loads(frame)["status"], bus.decode_frame(frame).envelope.status) == ("failed", "erased")
