@@ -32,6 +32,25 @@ class RepositoryCalls(ClientBase):
         path, params = f"/v1/repositories/{quote_id(name)}", omit_none(workspace=workspace)
         return self._fetch(documents.RepositoryOptions, "PUT", path, body={"url": url, **fields}, params=params)
 
+    def update_repository(
+        self, name: str, /, *, workspace: Ref | None = None, **changes: Any
+    ) -> documents.RepositoryOptions:
+        """Change some fields of a stored repository, and keep all others.
+
+        Args:
+            name: Name of the repository.
+            workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            **changes: Fields as for `set_repository`. None removes a field.
+
+        Returns:
+            The repository.
+
+        Raises:
+            NotFound: If the repository does not exist.
+        """
+        path, params = f"/v1/repositories/{quote_id(name)}", omit_none(workspace=workspace)
+        return self._fetch(documents.RepositoryOptions, "PATCH", path, body=changes, params=params)
+
     def repositories(self, *, workspace: Ref | None = None) -> list[documents.RepositoryOptions]:
         """List a workspace's stored repositories.
 

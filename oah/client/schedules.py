@@ -99,7 +99,7 @@ class ScheduleCalls(ClientBase):
         Args:
             schedule: ID or name of the schedule.
             **changes: Any of `name`, `cron`, `timezone`, `overlap`, `session_id`, `session`, `change`, `run` and
-                `paused`.
+                `paused`. `input` changes the prompt alone.
 
         Returns:
             The updated schedule.

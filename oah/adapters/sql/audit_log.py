@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from sqlalchemy import Connection, insert, select
+from sqlalchemy import ColumnElement, Connection, false, insert, select
 
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import MAX_PAGE_SIZE
 from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.runs.list_filters import is_worker
 from oah.adapters.sql.schema.maintenance import audit
 from oah.core.model.ids import WorkspaceId
 from oah.errors import InvalidRequest
@@ -35,6 +37,10 @@ def write_audit_entries(connection: Connection, rows: Sequence[Mapping[str, Any]
         connection.execute(insert(audit).values(at=now()), list(rows))
 
 
+_FULL_ID = re.compile(r"[a-z]+_[0-9a-z]{26}")
+_SHORT_ID = re.compile(r"[0-9a-z]{8,26}")
+
+
 class AuditRepository(Repository):
     """Repository for the audit log. Implements `AuditStore`, which documents the methods."""
 
@@ -42,24 +48,7 @@ class AuditRepository(Repository):
         if where.limit < 1:
             raise InvalidRequest("limit must be at least 1")
         limit = min(where.limit, MAX_PAGE_SIZE)
-        statement = select(audit)
-        for column, value in (
-            (audit.c.workspace_id, where.workspace_id),
-            (audit.c.actor, where.actor),
-            (audit.c.subject, where.subject),
-        ):
-            if value is not None:
-                statement = statement.where(column == value)
-        if where.action is not None:
-            is_prefix = where.action.endswith(".")
-            condition = (
-                audit.c.action.startswith(where.action, autoescape=True)
-                if is_prefix
-                else audit.c.action == where.action
-            )
-            statement = statement.where(condition)
-        if where.since is not None:
-            statement = statement.where(audit.c.at >= where.since)
+        statement = select(audit).where(*_list_conditions(where))
         if where.cursor is not None:
             if not (where.cursor.isascii() and where.cursor.isdigit() and len(where.cursor) < 19):
                 raise InvalidRequest("invalid pagination cursor", hint="use next_cursor from the previous page")
@@ -85,3 +74,24 @@ def _entry_from_row(row: Any) -> AuditRow:
         workspace_id=None if row.workspace_id is None else WorkspaceId(row.workspace_id),
         data=decode_description(row.data),
     )
+
+
+def _list_conditions(where: AuditFilter) -> Iterator[ColumnElement[bool]]:
+    for column, value in ((audit.c.workspace_id, where.workspace_id), (audit.c.actor, where.actor)):
+        if value is not None:
+            yield column == value
+    if where.subject is not None:
+        yield _match_subject(where.subject)
+    if where.action is not None:
+        is_prefix = where.action.endswith(".")
+        yield audit.c.action.startswith(where.action, autoescape=True) if is_prefix else audit.c.action == where.action
+    if where.since is not None:
+        yield audit.c.at >= where.since
+
+
+def _match_subject(text: str) -> ColumnElement[bool]:
+    """Match a subject in full, or as tables show it: the end of an ID, or a worker's name."""
+    if _FULL_ID.fullmatch(text):
+        return audit.c.subject == text
+    is_short_id = _SHORT_ID.fullmatch(text) is not None
+    return is_worker(audit.c.subject, text) | (audit.c.subject.endswith(text) if is_short_id else false())

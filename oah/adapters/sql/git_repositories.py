@@ -10,7 +10,7 @@ from sqlalchemy import Connection, delete, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.documents import CHECKOUT, Document
-from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.pull_requests import record_opening
 from oah.adapters.sql.schema.results import repositories
 from oah.adapters.sql.schema.runs import runs, sessions
@@ -36,21 +36,27 @@ class GitDefinitionRepository(Repository):
 
     def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:
         previous = self.list_repositories(workspace_id).get(name)
-        key = {"workspace_id": workspace_id, "name": name}
         with self._transaction() as transaction:
-            values = {"fields": _FIELDS.over_row(transaction.connection, key, dict(fields))}
-            row = transaction.upsert(repositories).values(**key, **values)
-            transaction.connection.execute(
-                row.on_conflict_do_update(index_elements=["workspace_id", "name"], set_=values)
-            )
-            entry = build_audit_entry(by, "repository.set", name, {"workspace_id": workspace_id, "url": fields["url"]})
-            write_audit_entries(transaction.connection, [entry])
+            _write_definition(transaction, workspace_id, name, fields, by=by)
         self._update_sessions(workspace_id, name, previous)
+
+    def update_repository(
+        self, workspace_id: WorkspaceId, name: str, changes: Mapping[str, Any], *, by: str
+    ) -> dict[str, Any]:
+        query = select(repositories.c.fields).filter_by(workspace_id=workspace_id, name=name).with_for_update()
+        with self._transaction() as transaction:
+            if (stored := transaction.connection.scalar(query)) is None:
+                raise NotFound(f"repository {name} not found")
+            previous = _decode_definition(stored)
+            fields = {field: value for field, value in {**previous, **changes}.items() if value is not None}
+            _write_definition(transaction, workspace_id, name, fields, by=by)
+        self._update_sessions(workspace_id, name, {"name": name, **previous})
+        return {"name": name, **fields}
 
     def _update_sessions(self, workspace_id: WorkspaceId, name: str, previous: Mapping[str, Any] | None) -> None:
         """Update the copy of a repository's definition in each of its open sessions.
 
-        The API shows that copy, and workers of 0.3.0 use it. A session also keeps it if the repository is deleted.
+        The API shows that copy. A session also keeps it if the repository is deleted.
         """
         uses_it = sessions.c.options[("repository", "name")].as_string() == name
         query = select(sessions.c.id).where(uses_it).filter_by(workspace_id=workspace_id, closed_at=None)
@@ -144,6 +150,17 @@ def read_last_session_diff(connection: Connection, session_id: SessionId) -> Dif
     finished = query.where(runs.c.ended_at.is_not(None)).order_by(runs.c.ended_at.desc())
     reports = connection.execute(finished.limit(100)).scalars().all()
     return next(filter(None, (report_from_dict(each).session_diff for each in reports)), None)
+
+
+def _write_definition(
+    transaction: Transaction, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str
+) -> None:
+    key = {"workspace_id": workspace_id, "name": name}
+    values = {"fields": _FIELDS.over_row(transaction.connection, key, dict(fields))}
+    row = transaction.upsert(repositories).values(**key, **values)
+    transaction.connection.execute(row.on_conflict_do_update(index_elements=["workspace_id", "name"], set_=values))
+    entry = build_audit_entry(by, "repository.set", name, {"workspace_id": workspace_id, "url": fields["url"]})
+    write_audit_entries(transaction.connection, [entry])
 
 
 def _decode_definition(stored: Mapping[str, Any]) -> dict[str, Any]:

@@ -94,8 +94,8 @@ class SecretRef(BoundedModel):
     secret: str = Field(description="Name of a secret of the workspace or the worker.")
 
 
-class RepositorySpec(Body):
-    """A remote git repository. Give either its `url`, or the `name` of a stored one with the fields to override."""
+class RepositoryFields(Body):
+    """Some fields of a remote git repository."""
 
     url: _Url | None = Field(default=None, description="HTTPS, HTTP or SSH URL.")
     name: Text | None = Field(default=None, description="Name of a stored repository.")
@@ -172,6 +172,10 @@ class RepositorySpec(Body):
     fresh_setup: bool | None = Field(
         default=None, description="Run a new session's setup although it is cached, and replace the cached result."
     )
+
+
+class RepositorySpec(RepositoryFields):
+    """A remote git repository. Give either its `url`, or the `name` of a stored one with the fields to override."""
 
     @model_validator(mode="after")
     def _check_source(self) -> Self:

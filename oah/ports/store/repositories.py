@@ -18,6 +18,11 @@ class RepositoryStore(Protocol):
     def put_repository(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any], *, by: str) -> None:
         """Create or replace a repository, and update the copies in its open sessions."""
 
+    def update_repository(
+        self, workspace_id: WorkspaceId, name: str, changes: Mapping[str, Any], *, by: str
+    ) -> dict[str, Any]:
+        """Change some fields of a repository, where None removes one, and return all of them. Raises NotFound."""
+
     def list_repositories(self, workspace_id: WorkspaceId) -> dict[str, dict[str, Any]]:
         """Return each repository's fields, including its name, ordered by name."""
 

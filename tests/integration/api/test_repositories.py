@@ -76,3 +76,26 @@ def test_publish_is_queued_behind_the_sessions_runs(client):
         client.session_diff(session)
     with pytest.raises(RequestError, match="with a repository"):
         client.publish(client.create_session("shell")["id"])
+
+
+def test_update_changes_only_the_given_fields(client):
+    session = client.create_session("shell", repository="shop")["id"]
+    expected = {"name": "shop", "url": URL, "secret": "GIT", "check": "make check"}
+    assert client.update_repository("shop", check="make check", fix_turns=None) == expected
+    assert client.repositories() == [expected] == [client.session(session)["repository"]]
+
+
+@pytest.mark.parametrize(
+    ("name", "changes", "problem"),
+    [
+        ("shop", {"url": None}, "the repository's URL"),
+        ("shop", {"branch": "shared"}, "a branch without"),
+        ("shop", {"env": {"TOKEN": {"secret": "GIT"}}}, "belongs to repository shop"),
+        ("other", {"check": "true"}, "repository other not found"),
+    ],
+)
+def test_update_is_validated_together_with_the_stored_fields(client, name, changes, problem):
+    before = client.repositories()
+    with pytest.raises(RequestError, match=problem):
+        client.update_repository(name, **changes)
+    assert client.repositories() == before

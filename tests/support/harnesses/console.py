@@ -6,8 +6,10 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from click.testing import CliRunner
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
+from oah.cli.main import oah
 from oah.testing.fleet import Fleet
 from oah.testing.profiles import install_testing_agents
 from tests.compatibility.deployment import short_directory
@@ -43,6 +45,21 @@ def chromium() -> Iterator[Browser]:
     assert executable, "chromium is not installed; run make system-packages"
     with sync_playwright() as playwright:
         yield playwright.chromium.launch(executable_path=executable, args=CHROMIUM_FLAGS)
+
+
+def sign_in(page: Page, fleet, key: str) -> str:
+    """Open the link that `oah console` prints, and return it."""
+    result = CliRunner().invoke(oah, ["--url", fleet.url, "console", "--no-open"], env={"OAH_API_KEY": key})
+    assert result.exit_code == 0, result.output
+    link = result.stdout.strip()
+    with page.expect_response("**/v1/workspaces"):
+        page.goto(link)
+    expect(page.get_by_role("heading", name="Overview")).to_be_visible()
+    return link
+
+
+def button(scope, name: str):
+    return scope.get_by_role("button", name=name, exact=True)
 
 
 def install_axe(directory) -> str:

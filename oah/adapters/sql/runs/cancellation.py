@@ -7,11 +7,12 @@ is submitted to another session in between, the transaction is rolled back and r
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import replace
 
 from sqlalchemy import ColumnElement, Connection, exists, select
 
+from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction
@@ -53,11 +54,16 @@ class CancellationRepository(Repository):
             if workspace_id is not None:  # The concatenation keeps SQLite on the primary key.
                 selected &= runs.c.workspace_id.concat("") == workspace_id
             session_ids = _find_tree_sessions(connection, selected)
-        if only_if is None:
-            return self._with_locks(session_ids, lambda transaction: _cancel_trees(transaction, selected, by=by))
-        return self._with_locks(
-            session_ids, lambda transaction: _cancel_matching(transaction, selected, only_if, by=by)
-        )
+
+        def cancel(transaction: Transaction) -> list[CancelReply]:
+            if only_if is None:
+                replies = _cancel_trees(transaction, selected, by=by)
+            else:
+                replies = _cancel_matching(transaction, selected, only_if, by=by)
+            _audit(transaction.connection, replies, set(run_ids), by=by)
+            return replies
+
+        return self._with_locks(session_ids, cancel)
 
     def cancel_session(self, session_id: SessionId, *, by: str, children_of: RunId | None = None) -> list[CancelReply]:
         require_storable(by=by)
@@ -95,6 +101,18 @@ class CancellationRepository(Repository):
                     return cancel(transaction)
             except _SessionsNotLocked as error:
                 locked |= error.session_ids
+
+
+def _audit(connection: Connection, replies: Iterable[CancelReply], named: Container[RunId], *, by: str) -> None:
+    """Record each cancel that had an effect on a run that the caller has named."""
+    stopped = (each.run for each in replies if each.result not in (CancelResult.TOO_LATE, CancelResult.SKIPPED))
+    entries = [
+        build_audit_entry(by, "run.cancelled", run.id, {"workspace_id": run.workspace_id, "session_id": run.session_id})
+        for run in stopped
+        if run.id in named
+    ]
+    if entries:
+        write_audit_entries(connection, entries)
 
 
 def _find_tree_sessions(connection: Connection, selected: ColumnElement[bool]) -> set[SessionId]:

@@ -95,11 +95,11 @@ export function Loaded({ resource: { data, error }, children }) {
   return html`${!stale && html`<${ErrorNotice} error=${error} />`}${data != null && children(data)}`;
 }
 
-/** Show one of `tabs`, a map from names to components, and keep the choice in the URL. */
-export function Tabs({ tabs, ...props }) {
+/** Show one of `tabs`, a map from names to components, and keep the choice in the URL, beside `keep`. */
+export function Tabs({ tabs, keep = {}, ...props }) {
   const { path, query } = currentRoute();
   const active = Object.hasOwn(tabs, query.tab) ? query.tab : Object.keys(tabs)[0];
-  const link = (tab) => html`<a href=${href(path, { tab })} aria-current=${tab === active}>${words(tab)}</a>`;
+  const link = (tab) => html`<a href=${href(path, { tab, ...keep })} aria-current=${tab === active}>${words(tab)}</a>`;
   return html`<nav class="tabs" aria-label="Views">${Object.keys(tabs).map(link)}</nav>
     <${tabs[active]} query=${query} ...${props} />`;
 }

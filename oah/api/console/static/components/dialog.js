@@ -21,10 +21,13 @@ export function DialogHost() {
 
 /** A dialog's form. `confirm` labels the button that passes the form's values to `action`, from `useAction`. */
 export function Dialog({ title, confirm, action, disabled, children }) {
-  const footer = useRef();
+  const [form, footer, initial] = [useRef(), useRef(), useRef()];
+  useLayoutEffect(() => void (initial.current = new FormData(form.current)), []);
+  const pickEdits = (values) =>
+    Object.fromEntries(Object.entries(values).filter(([name, value]) => value !== initial.current.get(name)));
   // A long form that is submitted with the keyboard would hide its error.
   useLayoutEffect(() => void (action?.error && footer.current.scrollIntoView()), [action?.error]);
-  return html`<form class="stack" onSubmit=${withValues((values) => action.run(values))}>
+  return html`<form class="stack" ref=${form} onSubmit=${withValues((values) => action.run(values, pickEdits(values)))}>
     <h2 id="dialog-title">${title}</h2>
     ${children}
     <${ErrorNotice} error=${action?.error} />
@@ -38,13 +41,22 @@ export function Dialog({ title, confirm, action, disabled, children }) {
 export const DialogButton = ({ label, primary, children }) =>
   html`<button class=${primary && "primary"} onClick=${() => openDialog(children)}>${label}</button>`;
 
-function Form({ action, reveals, title, confirm = "Save", children }) {
-  const submit = useAction((values) => action(values).then((result) => (reveals ? result.secret : void closeDialog())));
-  if (!submit.result) return html`<${Dialog} title=${title} confirm=${confirm} action=${submit}>${children}<//>`;
-  return html`<${Dialog} title=${title}><p>Copy this secret now. It is not shown again.</p><${Source} text=${submit.result} /><//>`;
+const SecretDialog = ({ title, secret }) =>
+  html`<${Dialog} title=${title}><p>Copy this secret now. It is not shown again.</p><${Source} text=${secret} /><//>`;
+
+function Form({ action, reveals, title, about, confirm = "Save", children }) {
+  // The secret gets a dialog of its own, which also opens if this one was closed during the request.
+  const finish = (result) => openDialog(reveals ? html`<${SecretDialog} title=${title} secret=${result.secret} />` : null);
+  const submit = useAction((values, edits) => action(values, edits).then(finish));
+  return html`<${Dialog} title=${title} confirm=${confirm} action=${submit}>
+    ${about && html`<p class="muted">${about}</p>`}${children}
+  <//>`;
 }
 
-/** A button that opens its children as a form. With `reveals`, the dialog then shows the response's `secret`. */
+/**
+ * A button that opens its children as a form. With `reveals`, the dialog then shows the response's `secret`.
+ * `action` gets all values, and then those that the user has edited. `about` says where the form acts.
+ */
 export const FormButton = ({ label, primary, ...form }) =>
   html`<${DialogButton} label=${label} primary=${primary}><${Form} title=${label} ...${form} /><//>`;
 

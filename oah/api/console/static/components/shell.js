@@ -7,7 +7,7 @@ import { html, useErrorBoundary, useLayoutEffect, useRef } from "../lib/preact.j
 import { href } from "../lib/router.js";
 import { toggleTheme } from "../lib/theme.js";
 import { Empty, ErrorNotice, Notice, setTabTitle } from "./basics.js";
-import { DialogHost } from "./dialog.js";
+import { Dialog, DialogHost, openDialog } from "./dialog.js";
 import { Icon } from "./icon.js";
 import { needsAnswer } from "./question.js";
 import { SessionSwitcher } from "./session-list.js";
@@ -29,6 +29,11 @@ function Page({ section, route }) {
   return html`<${page} id=${route.id} query=${route.query} />`;
 }
 
+function trySignOut() {
+  const show = (error) => html`<${Dialog} title="You are still signed in"><${ErrorNotice} error=${error} /><//>`;
+  signOut().catch((error) => openDialog(show(error)));
+}
+
 function Account(/** @type {Props} */ { identity }) {
   const button = (label, icon, onClick) =>
     html`<button class="quiet" aria-label=${label} title=${label} onClick=${onClick}><${Icon} name=${icon} /></button>`;
@@ -40,7 +45,7 @@ function Account(/** @type {Props} */ { identity }) {
       </small>
       <${WorkspaceSwitch} />
     </div>
-    ${button("Switch theme", "theme", toggleTheme)} ${identity.name && button("Sign out", "exit", signOut)}
+    ${button("Switch theme", "theme", toggleTheme)} ${identity.name && button("Sign out", "exit", trySignOut)}
   </div>`;
 }
 

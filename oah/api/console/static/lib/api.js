@@ -70,7 +70,7 @@ export const get = async (path, query) => (await request("GET", apiUrl(path, que
 export const getText = async (path, query) => (await request("GET", apiUrl(path, query))).text();
 export const post = async (path, body = {}, headers) => (await request("POST", apiUrl(path), { body, headers })).json();
 export const put = (path, body, query) => request("PUT", apiUrl(path, query), { body });
-export const patch = (path, body) => request("PATCH", apiUrl(path), { body });
+export const patch = (path, body, query) => request("PATCH", apiUrl(path, query), { body });
 export const remove = (path, query) => request("DELETE", apiUrl(path, query));
 export const newIdempotencyKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 

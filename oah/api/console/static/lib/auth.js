@@ -2,8 +2,9 @@
 import { apiUrl, get, remove, request, token } from "./api.js";
 
 const CONTEXT = "oah.context";
+const TAB_USER = "oah.user";
 
-let current = { actor: "", name: "", scopes: [], workspaces: [] };
+let current = { actor: "", name: "", workspace_id: null, scopes: [], workspaces: [] };
 
 export const can = (scope) => current.scopes.includes(scope);
 export const identity = () => current;
@@ -11,7 +12,7 @@ export const workspaces = () => current.workspaces;
 export const workspaceName = (id) => current.workspaces.find((each) => each.id === id)?.name ?? id;
 
 /** Keep what a sign-in has said: a person's `workspaces`, or the `project` and `agents` of `oah console`. */
-export const remember = (context) => localStorage.setItem(CONTEXT, JSON.stringify(context));
+const remember = (context) => localStorage.setItem(CONTEXT, JSON.stringify(context));
 export const remembered = () => JSON.parse(localStorage.getItem(CONTEXT)) ?? {};
 
 /** Operators and observers start at the overview, except on their project's own server. */
@@ -19,13 +20,24 @@ export const firstPage = () => (remembered().project || (can("run") && !can("ope
 
 export async function loadIdentity() {
   current = { ...(await get("identity")), workspaces: (await get("workspaces")).items };
+  // The tab holds unsent prompts, which the next person must not get.
+  if (sessionStorage.getItem(TAB_USER) !== current.actor) sessionStorage.clear();
+  sessionStorage.setItem(TAB_USER, current.actor);
   return current;
+}
+
+/** Store the token of a new sign-in, and end the sign-in that it replaces. */
+export async function replaceToken(secret, context) {
+  const replaced = token.get();
+  remember(context);
+  token.set(secret);
+  // The replaced sign-in may have ended already.
+  if (replaced) await request("DELETE", apiUrl("logins/current"), { secret: replaced }).catch(() => {});
 }
 
 export async function redeemCode(code, context = {}) {
   const response = await request("POST", "login", { body: { code }, secret: "" });
-  remember(context);
-  token.set((await response.json()).token);
+  await replaceToken((await response.json()).token, context);
 }
 
 /** Exchange an API key for a browser token, so that the key itself is never stored. */
@@ -35,13 +47,13 @@ export async function signIn(key) {
   await redeemCode((await response.json()).code);
 }
 
+/** End the sign-in on the server. If that fails, the token stays, so that the user can try again. */
 export async function signOut() {
-  try {
-    await remove("logins/current");
-  } finally {
-    token.clear();
-    remember({});
-    sessionStorage.clear();
-    location.reload();
-  }
+  await remove("logins/current").catch((error) => {
+    if (error.status !== 401) throw error;
+  });
+  token.clear();
+  remember({});
+  sessionStorage.clear();
+  location.reload();
 }

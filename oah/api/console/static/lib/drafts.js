@@ -1,18 +1,21 @@
 // State that survives navigation and reloads: unsent text and scroll positions. It is private to the browser tab.
+import { identity } from "./auth.js";
 import { useWindowEvent } from "./hooks.js";
 import { useLayoutEffect, useState } from "./preact.js";
 
 const RESTORE_MS = 15000;
 const unsaved = new Map(); // Values that did not fit into the storage.
 
-const read = (key) => unsaved.get(key) ?? JSON.parse(sessionStorage.getItem(`oah.${key}`));
+/** Each person has separate drafts in each workspace. */
+const storageKey = (key) => `oah.${identity().actor}.${identity().workspace_id}.${key}`;
+const read = (key) => unsaved.get(storageKey(key)) ?? JSON.parse(sessionStorage.getItem(storageKey(key)));
 
 function write(key, value) {
   try {
-    sessionStorage.setItem(`oah.${key}`, JSON.stringify(value));
-    unsaved.delete(key);
+    sessionStorage.setItem(storageKey(key), JSON.stringify(value));
+    unsaved.delete(storageKey(key));
   } catch {
-    unsaved.set(key, value);
+    unsaved.set(storageKey(key), value);
   }
 }
 

@@ -1,6 +1,6 @@
 // Single sign-on. The flow's secret and the page to return to stay in this tab while it visits the identity provider.
-import { apiUrl, request, token } from "./api.js";
-import { remember } from "./auth.js";
+import { request, token } from "./api.js";
+import { replaceToken } from "./auth.js";
 
 const FLOW = "oah.sso";
 
@@ -11,10 +11,11 @@ export const describeSso = () => call("GET", "sso");
 /**
  * Leave for the provider. `options` may name a `workspace`, or the `terminal_code` of `oah login --sso`.
  * With `choose_account`, the provider asks for the account even if one is signed in there.
- * @param {{workspace?: string, terminal_code?: string, choose_account?: boolean}} [options]
+ * The browser returns to `page`, which is the current one by default.
+ * @param {{workspace?: string, terminal_code?: string, choose_account?: boolean, page?: string}} [options]
  */
-export async function startSso({ choose_account = false, ...options } = {}) {
-  const return_to = new URL(`./${location.hash}`, location.href).href;
+export async function startSso({ choose_account = false, page = location.hash, ...options } = {}) {
+  const return_to = new URL(`./${page}`, location.href).href;
   const { url, secret } = await call("POST", "sso/start", { return_to, choose_account });
   sessionStorage.setItem(FLOW, JSON.stringify({ ...options, secret, return_to }));
   location.assign(url);
@@ -32,12 +33,6 @@ export async function finishSso() {
   const hint = error === "invalid_scope" ? " (hint: set OAH_OIDC__SCOPES to the scopes that OAH's client has)" : "";
   if (!code) throw new Error(`The identity provider refused the sign-in: ${error_description ?? error}${hint}`);
   const result = await call("POST", "sso/finish", { ...flow, state, code });
-  if (result.token) {
-    const replaced = token.get();
-    remember({ workspaces: result.workspaces });
-    token.set(result.token);
-    // The replaced sign-in may have ended already.
-    if (replaced) await request("DELETE", apiUrl("logins/current"), { secret: replaced }).catch(() => {});
-  }
+  if (result.token) await replaceToken(result.token, { workspaces: result.workspaces });
   return result.person;
 }

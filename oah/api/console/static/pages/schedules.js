@@ -74,8 +74,7 @@ export function Schedule({ id, query }) {
       ${
         can("run") &&
         html`<${Actions} schedule=${schedule} />
-        <${FormButton} label="Edit" title="Edit ${schedule.name}"
-          action=${({ input, ...fields }) => patch(path, { ...fields, ...(input !== schedule.run.input && { run: { ...schedule.run, input } }) })}>
+        <${FormButton} label="Edit" title="Edit ${schedule.name}" action=${(_, edits) => patch(path, edits)}>
           <${ScheduleFields} ...${schedule} />
         <//>
         <${ConfirmButton} label="Delete" title="Delete ${schedule.name}?" text="Its runs are kept."

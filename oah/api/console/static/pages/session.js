@@ -45,9 +45,10 @@ const TURNS_PER_PAGE = 20;
 
 const isWritable = (session) => can("run") && session.state === "open";
 
+/** The buttons push only `diff`, the whole change that the page shows. Without one, they are absent. */
 function Publishing(/** @type {Props} */ { session, diff, writable }) {
   const { id, checkout } = session;
-  const publish = useAction((pull_request) => post(`sessions/${id}/publish`, { pull_request, require_diff: diff?.id }));
+  const publish = useAction((pull_request) => post(`sessions/${id}/publish`, { pull_request, require_diff: diff.id }));
   const link = checkout.pull_request_url;
   return html`<div class="row spread">
     <div class="row">
@@ -56,6 +57,7 @@ function Publishing(/** @type {Props} */ { session, diff, writable }) {
     </div>
     ${
       writable &&
+      diff?.id &&
       html`<div class="row">
       ${!link && html`<button disabled=${publish.busy} onClick=${() => publish.run(false)}>Push branch</button>`}
       <button class="primary" disabled=${publish.busy} onClick=${() => publish.run(true)}>
@@ -75,7 +77,7 @@ function Changes(/** @type {Props} */ { session, latest, query }) {
   const runs = shown.current;
   const whole = runs.find((each) => each.session_diff);
   const run = chosen ?? whole ?? runs.find((each) => each.diff?.files) ?? runs.find((each) => each.diff);
-  return html`${session.checkout && html`<${Publishing} session=${session} diff=${whole?.session_diff} writable=${isWritable(session)} />`}
+  return html`${session.checkout && html`<${Publishing} session=${session} diff=${run === whole && whole?.session_diff} writable=${isWritable(session)} />`}
     ${
       run &&
       run !== whole &&
@@ -209,7 +211,7 @@ export function Session({ id, query }) {
   const resource = useApi(`sessions/${id}`);
   if (resource.error?.status === 404) {
     return html`<${PageHeader} title="Session not found" description="It was deleted, or belongs to another workspace.">
-      <${WorkspaceSwitch} />
+      <${WorkspaceSwitch} keepsPage />
     <//>`;
   }
   return html`<${Loaded} resource=${resource}>

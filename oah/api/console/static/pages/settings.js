@@ -3,13 +3,14 @@ import { ActionButton, Badge, Card, Facts, Loaded, PageHeader, Tabs, Time } from
 import { ConfirmButton, Field, FormButton, withoutBlanks } from "../components/dialog.js";
 import { PagedTable, stateOptions } from "../components/table.js";
 import { get, patch, post, put, remove } from "../lib/api.js";
-import { can, workspaces } from "../lib/auth.js";
-import { useDraft } from "../lib/drafts.js";
+import { can, workspaceName, workspaces } from "../lib/auth.js";
 import { cost, dollars, number, tokens, words } from "../lib/format.js";
-import { useApi, useList } from "../lib/hooks.js";
+import { useApi, useList, useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
+import { navigate, withQuery } from "../lib/router.js";
 
 const clipped = (text) => html`<span class="clip" title=${text}>${text}</span>`;
+const about = (workspace) => workspaces().length > 1 && `In the workspace ${workspaceName(workspace)}.`;
 const item = (kind, name) => `${kind}/${encodeURIComponent(name)}`;
 
 /** Saving replaces an item of the same name, which a form that adds one must not do. */
@@ -19,13 +20,17 @@ async function requireUnused(kind, name, workspace) {
 }
 
 function RepositoryForm({ workspace, stored = /** @type {any} */ ({}), ...button }) {
-  async function save({ name, ...fields }) {
-    if (!stored.name) await requireUnused("repositories", name, workspace);
-    await put(item("repositories", name), withoutBlanks({ ...stored, name: "", ...fields }), { workspace });
+  async function save({ name, ...fields }, edits) {
+    if (stored.name) {
+      const removals = Object.fromEntries(Object.keys(edits).map((field) => [field, null]));
+      return patch(item("repositories", name), { ...removals, ...withoutBlanks(edits) }, { workspace });
+    }
+    await requireUnused("repositories", name, workspace);
+    return put(item("repositories", name), withoutBlanks(fields), { workspace });
   }
   const field = (name, label, props) =>
     html`<${Field} name=${name} label=${label} defaultValue=${stored[name]} ...${props} />`;
-  return html`<${FormButton} ...${button} action=${save}>
+  return html`<${FormButton} about=${about(workspace)} ...${button} action=${save}>
     ${field("name", "Name", { required: true, readonly: Boolean(stored.name) })}
     ${field("url", "URL", { required: true, placeholder: "https://git.example.com/team/shop.git" })}
     <div class="columns">
@@ -39,7 +44,7 @@ function RepositoryForm({ workspace, stored = /** @type {any} */ ({}), ...button
 function Repositories({ workspace }) {
   const actions = (row) => html`<div class="actions">
     <${RepositoryForm} label="Edit" title="Edit ${row.name}" workspace=${workspace} stored=${row} />
-    <${ConfirmButton} label="Delete" title="Delete ${row.name}?" text="Its sessions and its secret are kept."
+    <${ConfirmButton} about=${about(workspace)} label="Delete" title="Delete ${row.name}?" text="Its sessions and its secret are kept."
       action=${() => remove(item("repositories", row.name), { workspace })} />
   </div>`;
   /** @type {Columns<"RepositoryOptions">} */
@@ -61,13 +66,13 @@ function Secrets({ workspace }) {
     await put(item("secrets", name), { value: value.trim() }, { workspace });
   }
   const form = (label, name) =>
-    html`<${FormButton} label=${label} action=${(values) => save(values, !name)}>
+    html`<${FormButton} about=${about(workspace)} label=${label} action=${(values) => save(values, !name)}>
       <${Field} label="Name" name="name" defaultValue=${name} readonly=${Boolean(name)} required />
       <${Field} label="Value" name="value" class="concealed" rows="3" spellcheck=${false} required />
     <//>`;
   const actions = ({ name }) => html`<div class="actions">
     ${form("Replace", name)}
-    <${ConfirmButton} label="Delete" title="Delete ${name}?" text="Runs that need it will fail." action=${() => remove(item("secrets", name), { workspace })} />
+    <${ConfirmButton} about=${about(workspace)} label="Delete" title="Delete ${name}?" text="Runs that need it will fail." action=${() => remove(item("secrets", name), { workspace })} />
   </div>`;
   /** @type {Columns<"Secret">} */
   const columns = {
@@ -84,8 +89,14 @@ const EndAccess = ({ person }) =>
   html`<${ConfirmButton} label="End access" title="End the access of ${person}?" action=${() => post("keys:revoke", { person })}
     text="This revokes their sign-ins and the keys that they created. Remove them at the identity provider first, or they can sign in again." />`;
 
+/** List a workspace's keys, and those that reach all workspaces. Only an admin gets the latter. */
+async function listKeys(workspace) {
+  const page = await get("keys");
+  return { ...page, items: page.items.filter((key) => [workspace, null].includes(key.workspace_id)) };
+}
+
 function Keys({ workspace }) {
-  const create = html`<${FormButton} label="Create key" reveals action=${({ name, scope }) => post("keys", { name, workspace, scopes: [scope] })}>
+  const create = html`<${FormButton} about=${about(workspace)} label="Create key" reveals action=${({ name, scope }) => post("keys", { name, workspace, scopes: [scope] })}>
     <${Field} label="Name" name="name" required />
     <${Field} label="Scope" name="scope" options=${stateOptions("run", "read", "operate", "manage")} />
   <//>`;
@@ -93,24 +104,24 @@ function Keys({ workspace }) {
   const columns = {
     Name: (row) => clipped(row.sign_in ? `${words(row.sign_in)} sign-in` : row.name),
     Person: (row) => row.person,
-    Scopes: (row) => row.scopes.join(", "),
+    Scopes: (row) => row.scopes.join(", ") + (row.workspace_id ? "" : " (all workspaces)"),
     Created: (row) => Time({ at: row.created_at }),
     Expires: (row) => Time({ at: row.expires_at }),
     Actions: (row) =>
       row.revoked_at
         ? html`<${Badge} state="revoked" />`
         : html`<div class="actions">
-          <${ConfirmButton} label="Revoke" title="Revoke ${row.name}?" text="This cannot be undone." action=${() => remove(item("keys", row.id))} />
+          <${ConfirmButton} about=${row.workspace_id ? about(workspace) : "This key reaches all workspaces."} label="Revoke" title="Revoke ${row.name}?" text="This cannot be undone." action=${() => remove(item("keys", row.id))} />
           ${row.person && html`<${EndAccess} person=${row.person} />`}
         </div>`,
   };
   return html`<${Card} title="API keys" actions=${create}>
-    <${PagedTable} resource=${useApi("keys", { workspace })} columns=${columns} empty="No keys" />
+    <${PagedTable} resource=${useResource(workspace, () => listKeys(workspace))} columns=${columns} empty="No keys" />
   <//>`;
 }
 
 function Webhooks({ workspace, query }) {
-  const create = html`<${FormButton} label="Add webhook" reveals action=${({ url }) => post("webhooks", { url, workspace })}>
+  const create = html`<${FormButton} about=${about(workspace)} label="Add webhook" reveals action=${({ url }) => post("webhooks", { url, workspace })}>
     <${Field} label="URL" name="url" type="url" required />
   <//>`;
   /** @type {Columns<"Webhook">} */
@@ -120,7 +131,7 @@ function Webhooks({ workspace, query }) {
     Failures: (row) => row.failures,
     Actions: ({ id, active }) => html`<div class="actions">
       <${ActionButton} label=${active ? "Pause" : "Resume"} action=${() => patch(item("webhooks", id), { active: !active })} />
-      <${ConfirmButton} label="Delete" title="Delete this webhook?" text="Pending deliveries are dropped." action=${() => remove(item("webhooks", id))} />
+      <${ConfirmButton} about=${about(workspace)} label="Delete" title="Delete this webhook?" text="Pending deliveries are dropped." action=${() => remove(item("webhooks", id))} />
     </div>`,
   };
   return html`<${Card} title="Webhooks" actions=${create}>
@@ -131,12 +142,12 @@ function Webhooks({ workspace, query }) {
 function Budget({ workspace }) {
   const path = `workspaces/${workspace}/budget`;
   function show(/** @type {Doc<"WorkspaceUsage">} */ { budget, usage }) {
-    const actions = html`<${FormButton} label="Set budget" action=${(values) => put(path, withoutBlanks(values))}>
+    const actions = html`<${FormButton} about=${about(workspace)} label="Set budget" action=${(values) => put(path, withoutBlanks(values))}>
         <${Field} label="Period" name="period" options=${stateOptions(budget?.period ?? "month", "month", "week", "day")} />
         <${Field} label="Tokens" name="max_tokens" type="number" min="0" defaultValue=${budget?.max_tokens} />
         <${Field} label="Cost in US dollars" name="max_cost_usd" type="number" min="0" step="any" defaultValue=${budget?.max_cost_usd} />
       <//>
-      ${budget && html`<${ConfirmButton} label="Remove" title="Remove the budget?" text="Held runs will start." action=${() => remove(path)} />`}`;
+      ${budget && html`<${ConfirmButton} about=${about(workspace)} label="Remove" title="Remove the budget?" text="Held runs will start." action=${() => remove(path)} />`}`;
     const facts = {
       Period: budget ? words(budget.period) : "No budget is set",
       "Tokens used": tokens(budget?.used ?? usage),
@@ -151,9 +162,11 @@ function Budget({ workspace }) {
   return html`<${Loaded} resource=${useApi(`workspaces/${workspace}/usage`)}>${show}<//>`;
 }
 
-export function Settings() {
-  const [chosen, choose] = useDraft("workspace", "default");
-  const { id } = workspaces().find((each) => each.id === chosen) ?? workspaces()[0];
+export function Settings({ query }) {
+  const chosen = query.workspace ?? "default";
+  const found = workspaces().find((each) => [each.id, each.name].includes(chosen));
+  if (query.workspace && !found) return html`<${PageHeader} title="Workspace not found" description="This sign-in cannot reach ${chosen}." />`;
+  const { id } = found ?? workspaces()[0];
   const tabs = {
     repositories: Repositories,
     secrets: Secrets,
@@ -164,9 +177,9 @@ export function Settings() {
   return html`<${PageHeader} title="Settings" description="What a workspace's sessions can use.">
       ${
         workspaces().length > 1 &&
-        html`<${Field} label="Workspace" value=${id} onChange=${(event) => choose(event.target.value)}
+        html`<${Field} label="Workspace" value=${id} onChange=${(event) => navigate(withQuery({ workspace: event.target.value }))}
         options=${Object.fromEntries(workspaces().map((each) => [each.id, each.name]))} />`
       }
     <//>
-    <${Tabs} tabs=${tabs} workspace=${id} />`;
+    <${Tabs} tabs=${tabs} keep=${{ workspace: query.workspace }} workspace=${id} />`;
 }
