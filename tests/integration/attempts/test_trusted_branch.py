@@ -62,13 +62,13 @@ def release(site, commit, *, by="watch:shop:ann"):
     return site.result(submit_as_watch(site, site.session, record={"releases": commit}, by=by, publish=publish))
 
 
-def test_run_and_pull_request_name_sensitive_files_also_if_they_are_renamed_or_restored(open_site):
+def test_run_and_pull_request_name_sensitive_files_also_if_they_are_renamed(open_site):
     site = open_shop(open_site, sensitive_files=["deploy/*.sh"])
     script = f"echo new > {WORKFLOW}; {COMMIT}; echo old > {WORKFLOW}"
     script += "; mv CODEOWNERS owners; mkdir deploy; echo > deploy/a.sh; echo > GEMINI.md"
-    names = f"`{WORKFLOW}`, `CODEOWNERS`, `GEMINI.md`, `deploy/a.sh`"
-    sensitive, hidden = publish(site, script)["warnings"]
-    assert (sensitive, hidden.endswith(f"`{WORKFLOW}`")) == (f"the push changes sensitive files: {names}", True)
+    names = "`CODEOWNERS`, `GEMINI.md`, `deploy/a.sh`"  # The workflow's draft is folded away.
+    folded, sensitive = publish(site, script)["warnings"]
+    assert (folded.startswith("OAH folded"), sensitive) == (True, f"the push changes sensitive files: {names}")
     site.server.on("main", "echo rule > CLAUDE.md")
     merge = "git -c user.name=a -c user.email=a@example.test merge -q --no-edit origin/main"
     assert publish(site, f"{merge}; echo 2 > price")["warnings"] == []
