@@ -21,7 +21,7 @@ from oah.adapters.homes.snapshots.format import Snapshot
 from oah.adapters.homes.snapshots.store import zstd
 from oah.errors import AgentError, Conflict, Unavailable
 from oah.services.maintenance.shared_base_collection import collect_base, list_expired_bases
-from tests.support.harnesses.moving_session import Killed, MovingSession
+from tests.support.harnesses.moving_session import Killed, MovingSession, as_resumed
 from tests.support.mocks.blob_damage import DAMAGES
 
 EDITS = (
@@ -202,7 +202,10 @@ class World:
     def _verify_fallback(self, moving, session):
         intact = [Path(key).name for key in self._list_snapshots(session) if self._is_intact(key)]
         expected = ({"files_outdated"}, self.saved[intact[-1]]) if intact else ({"files_lost"}, ({}, {}))
-        assert self._restore(moving, session, self.server) == expected
+        with pytest.raises(AgentError) as held:
+            self._restore(moving, session, self.server)
+        assert held.value.code == "files_missing"
+        assert self._restore(moving, replace(session, home=as_resumed(session.home)), self.server) == expected
 
     def _restore(self, moving, session, source):
         shutil.rmtree(self.root / "fresh", ignore_errors=True)

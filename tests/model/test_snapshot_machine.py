@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from oah.errors import AgentError, Unavailable
-from tests.support.harnesses.moving_session import FailingBlobs, Killed, MovingSession, shell
+from tests.support.harnesses.moving_session import FailingBlobs, Killed, MovingSession, as_resumed, shell
 
 HOSTS = "abc"
 STATE = """{ find . ~ -name .git -prune -o -type f -printf '%P %m ' -execdir sha1sum {} ';' | sort
@@ -50,9 +50,16 @@ class World:
     def start(self, history, host):
         command = f"{self.random.choice(EDITS)}; {self.random.choice(GIT)}"
         command = command.format(n=self.random.randrange(10**4), k=self.random.randrange(3))
-        before, after = history.moving.start(host, f"{STATE}; {command}; {STATE}")
+        script = f"{STATE}; {command}; {STATE}"
+        try:
+            before, after = history.moving.start(host, script)
+        except AgentError as error:
+            if error.code != "files_missing":
+                raise
+            history.moving.settle(as_resumed(history.moving.session.home))
+            before, after = history.moving.start(host, script)
         if any(each.is_loss for each in history.moving.place.warnings):
-            assert history.may_lose and before in history.states
+            assert history.moving.session.home.was_held and history.may_lose and before in history.states
             history.moving.settle(history.moving.place.state)
             history.settled = before
         else:
@@ -117,7 +124,7 @@ class World:
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("SNAPSHOT_SEEDS", "4"))))
-def test_runs_start_on_the_settled_state_or_say_so(tmp_path, seed):
+def test_runs_start_on_the_settled_state_unless_a_user_accepts_the_loss(tmp_path, seed):
     world = World(tmp_path, seed, worktree=seed % 4 == 0)
     faults = (world.kill_during_save, world.fill_blob_store, world.fill_disk, world.lose_disk, world.restore_database)
     steps = [world.fork, *[world.run, world.collect, world.evict, *faults] * 3]

@@ -37,4 +37,7 @@ def test_upgrade_with_busy_pods_keeps_their_files_or_reports_the_loss(tmp_path, 
         until(lambda: not old_pods & oah.pods("default").keys())
         assert short.submit("cat report.txt").output() == "short"
         assert unsaved.id in oah.doctor()
-        assert "files_lost" in [each["code"] for each in unsaved.submit("true").result()["file_warnings"]]
+        held = unsaved.submit("true")
+        until(lambda: oah.admin.session(unsaved.id)["holds"])
+        oah.admin.resume_session(unsaved.id)
+        assert "files_lost" in [each["code"] for each in held.result()["file_warnings"]]

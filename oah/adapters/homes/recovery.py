@@ -50,17 +50,16 @@ class Recovery:
     """Restores a session's directories before a run.
 
     It prefers this host's copy, then the snapshot recorded in SQL, then the newest complete snapshot.
-    With `hold`, it raises AgentError `files_missing` once, instead of continuing with older files or none.
+    It raises AgentError `files_missing` instead of continuing with older files or none, until a user has accepted that.
     A damaged base never leads to an older snapshot. Its content is replaced, or else SharedBaseLost is raised.
     """
 
     def __init__(
-        self, trees: SessionTrees, previous: SessionHome, source: CheckoutSource | None, *, place: str, hold: bool
+        self, trees: SessionTrees, previous: SessionHome, source: CheckoutSource | None, *, place: str
     ) -> None:
         self._trees = trees
         self._previous = previous
         self._source = source
-        self._strict = hold and not previous.was_held
         self._damage: str | None = None
         self._same_host = previous.place == place
         self._needed = [name for name in trees.paths if not self._is_current(name)]
@@ -169,7 +168,8 @@ class Recovery:
         if not exact:
             problem = f"the last run's files from {host} have no usable snapshot"
             warnings.append(FileWarning(FileWarningCode.OUTDATED, f"{problem}; the run started from {source}"))
-        if warnings and self._strict and self._previous.snapshot != EMPTY_SNAPSHOT:
+        is_loss = not exact or not all(map(self._trees.is_expendable, missing))
+        if is_loss and self._previous.has_files and not self._previous.was_held:
             raise AgentError(problem, code=FILES_MISSING)
         return warnings
 

@@ -53,6 +53,13 @@ def move(site, **options):
     site.start_worker(**options)
 
 
+def run_without_files(site):
+    run = site.submit()
+    assert "oah session resume" in site.await_hold(run)["message"]
+    site.client.resume_session(site.session)
+    return site.result(run)
+
+
 def check_work(site, script=":"):
     """Run a turn that expects the files of `work`, and return its file warnings."""
     site.agent.will(f"{STATE} | diff - ~/state; git fsck; {script}")
@@ -238,19 +245,6 @@ def test_accepted_loss_keeps_own_files_and_names_the_way_back(site, command):
     assert check_work(site, "tail -c 5 changed | grep -q tail") == []
 
 
-def test_hold_pauses_the_session_until_it_is_resumed(site):
-    work(site)
-    DAMAGES["removed"](site.resources.blobs, list_packs(site)[-1])
-    take_forge_away(site)
-    move(site, settings={"on_missing_files": "hold"})
-    run = site.submit()
-    eventually(lambda: "session_held" in str(site.client.session("ses_1")["file_warnings"]))
-    (site.root / "away.git").rename(site.root / "server.git")
-    site.agent.will(f"{STATE} | diff - ~/state")
-    site.client.resume_session("ses_1")
-    assert site.result(run)["code"] is None
-
-
 BRANCHES = """set -e; git mv lock renamed; git commit -qm Rename; git checkout -qb side; echo side > side
 git add side; git commit -qm Side; git checkout -q -"""
 HISTORY = "{ git log --format=%s -2; git show side:side; git stash show -p; git status -s; ls; }"
@@ -310,7 +304,7 @@ def test_session_without_any_files_continues_after_a_force_push(site):
     force_push(site)
     move(site)
     shutil.rmtree(site.root / "blobs")
-    result = site.run()
+    result = run_without_files(site)
     assert result["code"] is None and "no longer has the commit" in result["warnings"][0]
 
 
@@ -368,7 +362,7 @@ def test_verify_covers_a_kept_snapshot_until_its_loss_is_accepted(site, command)
         site.run()
     pack = damage_newest_own_pack(site)
     move(site)
-    site.run()
+    run_without_files(site)
     assert verify(command) == (1, {pack: ["ses_1"]})
     assert command("blobs accept-loss ses_1").exit_code == 0
     assert verify(command) == (0, {})

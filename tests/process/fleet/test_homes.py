@@ -11,6 +11,7 @@ import pytest
 
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.testing import profiles
+from tests.support import eventually
 from tests.support.harnesses.arena import FleetHarness, Own, Row, open_fleet_harness
 from tests.support.samples.home_sessions import commit, git
 from tests.support.servers.servers_redis import RealServer
@@ -126,6 +127,8 @@ def test_resume_on_other_worker_depends_on_home_mode(arena: FleetHarness) -> Non
     arena.fleet.wait_workers()
     arena.only(FIRST)
     back = {mode: arena.submit(session, "back") for mode, session in sessions.items()}
+    eventually(lambda: arena.fleet.client.session(sessions["local"])["holds"], within=60)
+    arena.fleet.client.resume_session(sessions["local"])
     rows = dict(zip(MODES, arena.wait_done(*back.values(), within=60), strict=True))
     assert (last(arena, back["local"]), conversation_summary(rows["local"])[0]) == (("fresh", "home_lost", "local"), 1)
     assert (last(arena, back["archived"]), conversation_summary(rows["archived"])) == (

@@ -19,9 +19,7 @@ pytestmark = pytest.mark.timeout(240)
 
 @pytest.fixture(scope="module")
 def opened(postgres_server):
-    with small_disk_fleet(
-        postgres_server, OAH_ON_MISSING_FILES="hold", OAH_HOME_WAIT_SECONDS="6", OAH_WORKER__HEARTBEAT_SECONDS="1"
-    ) as arena:
+    with small_disk_fleet(postgres_server, OAH_HOME_WAIT_SECONDS="6", OAH_WORKER__HEARTBEAT_SECONDS="1") as arena:
         yield arena
 
 
@@ -74,6 +72,27 @@ def test_session_is_held_instead_of_starting_on_older_files(arena):
     assert codes(client.run(run)) == ["session_held", "files_outdated"]
     assert codes(client.run(complete(arena, session, "true")["id"])) == []
     assert codes(client.session(session)) == ["files_outdated"]
+
+
+def test_held_session_continues_when_its_host_returns(arena):
+    client, (session, paused) = arena.fleet.client, (arena.session(), arena.session())
+    for each in (session, paused):
+        complete(arena, each, "echo unsaved > notes; truncate -s 3G sparse")
+    arena.only(SECOND)
+    runs = [arena.submit(each, "cat notes; rm sparse") for each in (session, paused)]
+
+    def read_reasons():
+        reasons = [client.run(run)["wait_reason"] or {} for run in runs]
+        return all(each.get("code") == "session_held" for each in reasons) and reasons
+
+    message = eventually(read_reasons, within=60)[0]["message"]
+    assert "start a worker on" in message and f"oah session resume {session}" in message
+    client.pause_session(paused)
+    arena.only(*WORKERS)
+    assert arena.wait_done(runs[0], within=90)[0]["result"].split() == ["unsaved"]
+    assert (codes(client.session(session)), client.run(runs[1])["status"]) == ([], "queued")
+    client.resume_session(paused)
+    assert arena.wait_done(runs[1])[0]["result"].split() == ["unsaved"]
 
 
 def test_forced_cancel_leaves_git_usable(arena):

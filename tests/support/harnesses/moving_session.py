@@ -9,6 +9,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
+import pytest
+
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.config import HomeDirectories
@@ -17,7 +19,15 @@ from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.checkpoint import TurnPosition
-from oah.core.model.storage.home import HomeMode, HomeRules, Worktree, session_home_from_dict
+from oah.core.model.storage.home import (
+    FileWarning,
+    FileWarningCode,
+    HomeMode,
+    HomeRules,
+    Worktree,
+    session_home_from_dict,
+)
+from oah.errors import AgentError
 from oah.services.runs.fork import ForkSession
 
 GIT_ENV = {"GIT_CONFIG_PARAMETERS": "'user.name=t' 'user.email=t@example.com' 'protocol.file.allow=always'"}
@@ -26,6 +36,11 @@ GIT_ENV = {"GIT_CONFIG_PARAMETERS": "'user.name=t' 'user.email=t@example.com' 'p
 def shell(cwd, command, home="/nonexistent"):
     env = {"PATH": os.environ["PATH"], "HOME": str(home), **GIT_ENV}
     return subprocess.check_output(["sh", "-ec", command], cwd=cwd, env=env, text=True, errors="replace").split()
+
+
+def as_resumed(home):
+    """Return a home after a user has resumed its session, which was held for missing files."""
+    return replace(home, warnings=(*home.warnings, FileWarning(FileWarningCode.HELD, "held")))
 
 
 class Killed(BaseException):
@@ -98,6 +113,13 @@ class MovingSession:
         output = self.start(host, command, **options)
         self.settle(self.save(host, **options))
         return output
+
+    def accept_loss(self, host, **options):
+        """Check that a run on the host would be held, and resume the session as a user does."""
+        with pytest.raises(AgentError) as held:
+            self.homes(host, **options).prepare(self.session, self.rules, self.source)
+        assert held.value.code == "files_missing"
+        self.settle(as_resumed(self.session.home))
 
     def evict(self, host):
         return self.homes(host).evict(self.session, self.rules, is_idle=lambda: True)

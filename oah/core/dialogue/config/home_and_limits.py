@@ -64,6 +64,8 @@ def parse_home_rules(table: Mapping[str, Any], default: HomeMode, *, movable: bo
     section, resume = table.get("home", {}), table.get("resume", {})
     moves = resume or table.get("acp", {})
     transcript = moves.get("transcript", "") if moves.get("continues") else ""
+    database = table.get("signals", {}).get("database")
+    records = (moves.get("record"), moves.get("transcript"), database and f"{database}*", *moves.get("relocate", ()))
     return HomeRules(
         mode=HomeMode(section.get("mode", default)),
         exclude=tuple(section.get("exclude", ())),
@@ -71,9 +73,14 @@ def parse_home_rules(table: Mapping[str, Any], default: HomeMode, *, movable: bo
         rebuilt=tuple(moves.get("rebuilt", ())),
         same_cwd=bool(resume) and not resume.get("any_cwd", False),
         worktree=worktree_from_dict(table.get("worktree")),
-        transcripts=(transcript.replace("{ref}", "*").replace("**/", "*"),) if transcript else (),
+        conversation=tuple(_to_glob(each) for each in records if each),
+        transcripts=(_to_glob(transcript),) if transcript else (),
         movable=movable and bool(transcript) and "mode" not in section,
     )
+
+
+def _to_glob(record: str) -> str:
+    return record.replace("{ref}", "*").replace("**/", "*")
 
 
 def parse_resource_limits(table: Mapping[str, Any]) -> dict[str, int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import timedelta
 
@@ -65,6 +66,23 @@ def choose_omissions(rebuildable: Mapping[str, int], *, excess: int) -> list[str
             chosen.append(path)
             excess -= rebuildable[path]
     return chosen if excess <= 0 else None
+
+
+def choose_beside(sizes: Mapping[str, int], kept: Collection[str], *, excess: int) -> list[str] | None:
+    """Choose files and whole directories, largest first, that free `excess` bytes and hold no `kept` path.
+
+    `sizes` has the size of each entry, without those below it. Returns None if the kept paths alone are too large.
+    """
+    protected = {parent for path in kept for parent in _list_prefixes(path)}
+    units: Counter[str] = Counter()
+    for path, size in sizes.items():
+        if path not in protected:
+            units[next(each for each in _list_prefixes(path) if each not in protected)] += size
+    return choose_omissions(units, excess=excess)
+
+
+def _list_prefixes(path: str) -> Iterable[str]:
+    return itertools.accumulate(path.split("/"), "{}/{}".format)
 
 
 def prefers_probes(parent: str, *, blobs: int) -> bool:

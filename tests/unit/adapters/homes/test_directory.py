@@ -17,6 +17,7 @@ from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.directory import DirectoryHomes
 from oah.core.model.storage.home import HomeMode, HomeRules, SessionHome, session_home_from_dict
 from oah.errors import AgentError, Unavailable
+from tests.support.harnesses.moving_session import as_resumed
 from tests.support.samples.home_sessions import session
 
 ARCHIVED = HomeRules(mode=HomeMode.ARCHIVED)
@@ -62,9 +63,10 @@ def test_a_local_home_is_found_on_its_host_alone(hosts: Hosts) -> None:
     assert (first.lost, first.state.host, first.cwd, first.own_cwd) == (None, "a", "/w", False)
     write(first.home, "x")
     state = hosts.host("a").save(first, session(), LOCAL)
-    assert state == first.state
     assert hosts.host("a").prepare(session(state), LOCAL).lost is None
-    elsewhere = hosts.host("b").prepare(session(state), LOCAL)
+    with pytest.raises(AgentError, match="no snapshot has the home from a"):
+        hosts.host("b").prepare(session(state), LOCAL)
+    elsewhere = hosts.host("b").prepare(session(as_resumed(state)), LOCAL)
     assert (elsewhere.lost, elsewhere.state.host) == ("home_lost", "b")
     assert elsewhere.state.place != state.place
 
@@ -205,7 +207,8 @@ def test_a_home_that_is_too_large_is_bound_to_its_host(hosts: Hosts) -> None:
     write(place.home, "x" * 20_000)
     state = a.save(place, session(), ARCHIVED)
     assert state.pinned_location is not None
-    assert hosts.host("b").prepare(session(state), ARCHIVED).lost == "home_lost"
+    with pytest.raises(AgentError, match="have no usable snapshot"):
+        hosts.host("b").prepare(session(state), ARCHIVED)
     assert hosts.host("a").prepare(session(state), ARCHIVED).lost is None
     write(place.home, "small again")
     smaller = a.save(a.prepare(session(state), ARCHIVED), session(state), ARCHIVED)
@@ -229,7 +232,7 @@ def test_missing_archive_is_distinguished_from_blob_outage(hosts: Hosts) -> None
         DirectoryHomes(directories, UnavailableBlobs(hosts.root / "blobs")).prepare(session(state), ARCHIVED)
     assert error.value.code == "home_unavailable"
     hosts.blobs.delete(state.snapshot)
-    assert hosts.host("b").prepare(session(state), ARCHIVED).lost == "home_lost"
+    assert hosts.host("b").prepare(session(as_resumed(state)), ARCHIVED).lost == "home_lost"
 
 
 def test_cwd_change_loses_conversation_unless_allowed(hosts: Hosts) -> None:

@@ -23,7 +23,7 @@ from oah.core.model.sessions.session import SessionState
 from oah.core.model.storage.home import HomeMode, SessionHome
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage.snapshots import needs_disk_space
-from oah.errors import AgentError, Conflict, NotFound
+from oah.errors import Conflict, NotFound
 from tests.support.harnesses.moving_session import MovingSession, shell
 
 
@@ -135,6 +135,7 @@ def test_only_copy_of_an_oversized_directory_survives_a_visit_to_another_host(mo
     assert moving.warnings == ["files_not_saved"] and moving.session.home.pinned_location and not moving.evict("a")
     with pytest.raises(Conflict, match="no snapshot"):
         moving.fork()
+    moving.accept_loss("b")
     assert (moving.run("b", "cat notes ~/conversation"), moving.warnings) == (["1", "talk"], ["files_outdated"])
     moving.run("a", "true")
     assert moving.warnings == ["files_outdated", "files_set_aside"]
@@ -159,6 +160,41 @@ def test_directory_named_by_the_user_is_neither_saved_nor_forked(moving, tmp_pat
         moving.fork()
 
 
+def test_conversation_is_saved_although_the_rest_of_the_home_is_too_large(moving):
+    moving.options = {"limit": 150_000}
+    moving.rules = replace(moving.rules, conversation=(".agent/chats/*.jsonl",))
+    moving.run("a", "mkdir -p ~/.agent/chats; echo 1 > ~/.agent/chats/a.jsonl; echo kept > ~/small")
+    moving.run("a", "seq 20000 > ~/.agent/chats/a.jsonl; seq 15000 > ~/.agent/log; mkdir ~/d; seq 18000 > ~/d/large")
+    [warning] = moving.session.home.warnings
+    assert (warning.code, "without ~/d, ~/.agent/log:" in warning.message) == ("files_not_saved", True)
+    assert moving.run("a", "tail -1 ~/d/large") == ["18000"] and not moving.evict("a")
+    moving.accept_loss("b")
+    assert moving.run("b", "tail -1 ~/.agent/chats/a.jsonl; ls ~") == ["20000", "small"]
+    moving.run("a", "true")
+    assert moving.set_aside("a").keys() == {"log", "large"}
+
+
+def test_conversation_that_exceeds_the_limit_alone_is_not_saved(moving):
+    moving.rules = replace(moving.rules, conversation=("chat",))
+    moving.run("a", "seq 20000 > ~/chat; touch ~/small", limit=50_000)
+    assert "the home was not saved" in moving.session.home.warnings[0].message
+
+
+@pytest.mark.parametrize("has_cwd", [False, True])
+def test_first_attempt_that_was_lost_starts_again_on_another_host(moving, tmp_path, has_cwd):
+    moving.session = replace(moving.session, cwd=str(tmp_path) if has_cwd else None)
+    moving.rules = replace(moving.rules, mode=HomeMode.LOCAL)
+    moving.start("a", "touch ~/partial")
+    moving.settle(moving.place.state)
+    assert moving.run("b", "ls ~") == []
+
+
+def test_working_directory_that_is_never_saved_does_not_hold_the_session(moving):
+    moving.options = {"work_limit": 0}
+    moving.run("a", "touch file ~/talk")
+    assert (moving.run("b", "ls; ls ~"), moving.warnings) == (["talk"], ["files_lost"])
+
+
 def test_changing_the_blob_store_keeps_the_files(moving, tmp_path):
     moving.run("a", "echo x > file")
     moving.blobs = DirectoryBlobs(tmp_path / "new-store")
@@ -177,9 +213,7 @@ def test_damaged_snapshot_falls_back_to_the_newest_complete_one(moving, damage):
         moving.blobs.delete(pack)
     if damage == "replaced":
         SnapshotStore(moving.blobs, "ses_1").write(Path(pack).name, bytes(100_000))
-    with pytest.raises(AgentError) as held:
-        moving.run("b", "true", hold=True)
-    assert held.value.code == "files_missing"
+    moving.accept_loss("b")
     assert (moving.run("b", "cat file"), moving.warnings) == (["good"], ["files_outdated"])
 
 
@@ -191,6 +225,7 @@ def test_snapshot_that_a_run_continued_without_never_expires(moving, pattern):
     lost = moving.session.home.snapshot
     blob = next((moving.root / "blobs/homes/ses_1").glob(pattern))
     blob.rename(moving.root / "away")
+    moving.accept_loss("b")
     for number in range(3):
         moving.run("b", f"echo {number} > file")
     [warning] = moving.session.home.warnings
@@ -209,6 +244,7 @@ def test_manifest_cannot_write_outside_the_directory(moving, tmp_path, path):
     tree = Tree("/w", {Chunk(hash_chunk(manifest), "p1-a", 0, len(manifest)).encode(): ["p1-a"]}, [], [], [])
     key = store.commit(Snapshot({"work": tree}, "p", None), 1)
     moving.settle(SessionHome(mode=HomeMode.ARCHIVED, host="h", place="p", cwd="/w", snapshot=key))
+    moving.accept_loss("a")
     assert (moving.run("a", "ls"), list(tmp_path.rglob("escaped"))) == ([], [])
 
 
@@ -221,6 +257,8 @@ def test_restored_database_finds_its_snapshot_or_the_newest(moving, host, days, 
     for number in range(1, 5):
         moving.run("a", f"echo {number} > file")
     moving.session = backup
+    if warnings:
+        moving.accept_loss(host)
     assert (moving.run(host, "cat file"), moving.warnings) == ([content], warnings)
 
 
@@ -344,6 +382,7 @@ def test_files_are_read_from_a_snapshot(moving):
 def test_tar_archives_are_restored_and_stay_until_a_snapshot_succeeds(moving):
     store_archives(moving, {"conversation": b"talk "}, {"src/app": b"code"})
     assert moving.run("a", f"cat ~/conversation src/app; {fill('large')}", work_limit=50_000) == ["talk", "code"]
+    moving.accept_loss("b")
     assert (moving.run("b", "cat ~/conversation src/app"), moving.warnings) == (["talk", "code"], ["files_outdated"])
     assert moving.run("c", "cat ~/conversation src/app") == ["talk", "code"]
 
@@ -351,6 +390,7 @@ def test_tar_archives_are_restored_and_stay_until_a_snapshot_succeeds(moving):
 def test_directory_that_the_first_release_never_archived_is_set_aside(moving):
     moving.start("a", "echo W > w")
     store_archives(moving, {"conversation": b"talk"})
+    moving.accept_loss("b")
     assert (moving.run("b", "cat ~/conversation; ls"), moving.warnings) == (["talk"], ["files_lost"])
     moving.run("a", "true")
     assert moving.set_aside("a") == {"w": "W\n"}
@@ -359,6 +399,7 @@ def test_directory_that_the_first_release_never_archived_is_set_aside(moving):
 def test_tar_archive_cannot_write_outside_the_home(moving, tmp_path):
     names = dict.fromkeys(("../evil", f"{tmp_path}/evil", "link/evil"), b"x")
     store_archives(moving, {"link": tmp_path, **names})
+    moving.accept_loss("a")
     moving.run("a", "true")
     assert list(tmp_path.rglob("evil")) == [Path(moving.place.home) / "link" / "evil"]
 
