@@ -11,7 +11,7 @@ import signal
 import sys
 import threading
 
-from oah.cli.commands.serve import server_run, worker_run
+from oah.cli.commands.serve import SUPERVISED, server_run, worker_run
 
 
 def _end_with_parent(fd: int) -> None:
@@ -34,7 +34,7 @@ def main() -> None:
         case ["server", *options]:
             server_run.main(args=options, prog_name="oah up")
         case ["worker", "run", "--name", name]:
-            worker_run.main(args=["--name", name], prog_name="oah worker run")
+            worker_run.main(args=["--name", name], prog_name="oah worker run", obj=SUPERVISED)
         case words:
             from oah.cli.main import oah
 

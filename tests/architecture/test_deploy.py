@@ -1,6 +1,7 @@
 """Check deployment files against the settings, console scripts and drain grace period."""
 
 import re
+import subprocess
 
 import yaml
 from pydantic import BaseModel
@@ -83,6 +84,22 @@ def test_compose_builds_each_image_once_and_passes_optional_settings() -> None:
     own = [service for service in services if service["image"].startswith("oah")]
     assert sorted(each["image"] for each in own if "build" in each) == sorted({each["image"] for each in own})
     assert all({"OAH_SECRETS_KEY", "OAH_WORKER__REPOSITORIES"} <= each["environment"].keys() for each in own)
+
+
+def test_workers_units_hide_their_environment_files() -> None:
+    for unit in (DEPLOY / "systemd").glob("oah-worker*.service"):
+        read = re.findall(r"^EnvironmentFile=(.*)$", unit.read_text(), flags=re.M)
+        [hidden] = re.findall(r"^InaccessiblePaths=(.*)$", unit.read_text(), flags=re.M)
+        assert read and set(read) <= set(hidden.split()), name(unit)
+
+
+def test_compose_needs_the_passwords_that_the_guide_generates(tmp_path) -> None:
+    (tmp_path / "deploy/docker").mkdir(parents=True)
+    [line] = re.findall(r"^\$ (.*deploy/docker/\.env.*)$", (ROOT / "docs/how-to/deploy.md").read_text(), flags=re.M)
+    subprocess.run(["sh", "-ec", line], cwd=tmp_path, check=True)
+    generated = re.findall(r"^(\w+)=\w{32}$", (tmp_path / "deploy/docker/.env").read_text(), flags=re.M)
+    env = yaml.safe_load((DEPLOY / "docker" / "compose.yml").read_text())["services"]["worker"]["environment"]
+    assert [re.findall(r":\$\{(\w+):\?.*\}@", env[f"OAH_{each}_URL"])[0] for each in ("DATABASE", "REDIS")] == generated
 
 
 def test_containers_leave_time_to_drain() -> None:

@@ -53,13 +53,15 @@ class World:
         script = f"{STATE}; {command}; {STATE}"
         try:
             before, after = history.moving.start(host, script)
+            was_held = history.moving.session.home.was_held or history.moving.session.home.pending_warnings
+            assert was_held or not any(each.is_loss for each in history.moving.place.warnings)
         except AgentError as error:
             if error.code != "files_missing":
                 raise
             history.moving.settle(as_resumed(history.moving.session.home))
             before, after = history.moving.start(host, script)
         if any(each.is_loss for each in history.moving.place.warnings):
-            assert history.moving.session.home.was_held and history.may_lose and before in history.states
+            assert history.may_lose and before in history.states
             history.moving.settle(history.moving.place.state)
             history.settled = before
         else:

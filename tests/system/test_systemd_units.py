@@ -42,6 +42,7 @@ POSTGRES = "16"  # The wheel's server has no TLS.
 RESTRICTIONS = {("PrivateTmp", "yes"), ("ProtectHome", "yes"), ("ProtectSystem", "strict"), ("NoNewPrivileges", "yes")}
 APPLIED = {"User", "Group", "Environment", "EnvironmentFile", "StateDirectory", "StateDirectoryMode", "ExecStart"}
 SUPERVISION = {"KillMode", "TimeoutStopSec", "Restart", "RestartSec", "OOMPolicy", "OOMScoreAdjust"}
+HIDING = {"InaccessiblePaths"}  # The environment files are not mounted here.
 RAISED_LIMITS = {"TasksMax", "LimitNOFILE"}
 
 
@@ -69,7 +70,8 @@ class Machine:
         section = re.search(r"\[Service\](.*)\[Install\]", unit.read_text(), re.S)[1]
         lines = read_assignments(section.replace("%H", "host").replace("%i", "9"))
         service = dict(lines)
-        unknown = {line[0] for line in lines if line not in RESTRICTIONS} - APPLIED - SUPERVISION - RAISED_LIMITS
+        unknown = {line[0] for line in lines if line not in RESTRICTIONS}
+        unknown -= APPLIED | SUPERVISION | HIDING | RAISED_LIMITS
         assert not unknown, "this test must learn to apply these directives"
         user, _, uid, gid, _, home, _ = (self._directory / "etc/passwd").read_text().split(":")
 

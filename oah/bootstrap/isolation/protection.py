@@ -29,8 +29,7 @@ def probe_protection(settings: Settings, *, serves_own_sandbox: bool) -> Protect
 def require_private_credentials(settings: Settings) -> None:
     """Raise InvalidRequest if the agent of a single-use worker could read the worker's credentials."""
     section = settings.worker
-    has_own_user = section.agent_uid not in (None, 0, os.geteuid())
-    if not section.single_use or has_own_user:
+    if not section.single_use or section.has_agent_user(os.geteuid()):
         return
     if gap := find_isolation_gap(settings):
         problem, fix = gap

@@ -256,5 +256,8 @@ def supervise(ctx: click.Context, /, *, workers: int, slots: int | None, **optio
     The controller must use OAH_SCALE__TARGET=processes and share this data directory. Crashed workers are restarted.
     Ctrl-C drains all workers.
     """
+    from oah.bootstrap.isolation.sandbox import require_sandbox
+
     settings = load_server_settings(worker=options)
+    require_sandbox(settings)
     ctx.exit(supervise_pool(settings, workers=workers, slots=slots))

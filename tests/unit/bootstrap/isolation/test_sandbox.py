@@ -102,6 +102,38 @@ def test_missing_isolation_warns_by_default_and_is_fatal_when_required(monkeypat
     assert [next(examine_isolation(each)).level for each in (default, required)] == [Level.WARNING, Level.ERROR]
 
 
+@pytest.mark.parametrize(
+    ("mechanism", "data", "worker", "starts", "refused"),
+    [
+        ("user namespaces", "/tmp/d", {}, True, set()),
+        (None, "/srv/d", {}, False, {"/project", "/elsewhere"}),
+        (None, "/srv/d", {"agent_uid": 0}, False, {"/project", "/elsewhere"}),
+        (None, "/srv/d", {"agent_uid": 10002}, True, {"/project", "/elsewhere"}),
+        (None, "/srv/d", {"agent_uid": 10002, "single_use": True}, True, set()),
+        (None, "/srv/d", {"isolation": "auto"}, True, set()),
+        ("Landlock", "/srv/d", {}, True, set()),
+        ("Landlock", "/tmp/d", {}, False, {"/project", "/elsewhere"}),
+        ("Landlock", "/project/.oah", {}, True, {"/project"}),
+        ("Landlock", "/project/.oah", {"isolation": "auto"}, True, set()),
+    ],
+)
+def test_other_workspaces_are_not_served_where_the_data_is_exposed(
+    monkeypatch, mechanism, data, worker, starts, refused
+):
+    monkeypatch.setattr(sandbox, "find_mechanism", lambda *_: mechanism)
+    monkeypatch.setattr(sandbox.landlock, "abi_version", lambda: 3)
+    monkeypatch.setattr("tempfile.tempdir", "/tmp")
+    settings = Settings(data_dir=data, redis_url="redis://cache", worker=worker)
+    with nullcontext() if starts else pytest.raises(InvalidRequest, match="agents are not isolated"):
+        sandbox.require_sandbox(settings)
+    built = sandbox.build_sandbox(settings)
+    for cwd in ("/project", "/elsewhere"):
+        needed = built.authorize_cwd(cwd, "other", "ses_1")
+        built.admit("default", needed)
+        with pytest.raises(AgentError, match="serves only") if cwd in refused else nullcontext():
+            built.admit("other", needed)
+
+
 def test_callers_repository_inside_a_hidden_path_is_accessible_while_it_is_granted(tmp_path):
     repository, granted = tmp_path / "private/shop", []
     settings = Settings(data_dir=tmp_path / "d", worker={"hidden_paths": [repository.parent]})
