@@ -272,7 +272,7 @@ def test_accepted_loss_after_a_force_push_keeps_commits_branches_and_stashes(sit
     result = site.run(publish={"title": "Rest"})
     assert (result["code"], site.server.subjects()) == (None, ["Rename", "Rest"])  # A later edit replaces Two.
     assert site.server.changes() == {"app", "copy", "gone", "lock", "mine", "renamed"}
-    [warning] = result["warnings"]
+    warning, _folded = result["warnings"]
     assert all(each in warning for each in ("`oah/ses_1`", "`side`", "`stash@{0}`", site.server.head("main")[:12]))
 
 
