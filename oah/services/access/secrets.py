@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.sessions.session import Session, is_secret_name, secret_names
+from oah.core.model.sessions.session import Session, guarded_secret_names, is_secret_name
 from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
 from oah.core.policy.access import admission
 from oah.core.policy.providers.proxy_routes import is_header_value, parse_origin
@@ -82,9 +82,9 @@ class WorkspaceSecrets:
         return None if value is None else ResolvedSecret(name, value)
 
     def build_mask(self, session: Session) -> SecretMask:
-        """Return a mask for those of the session's secrets that this process can read."""
+        """Return a mask for the session's present and former secrets that this process can read."""
         found = []
-        for name in secret_names(session):
+        for name in guarded_secret_names(session):
             with suppress(AgentError):
                 found.append(self.resolve_secret(name, session.workspace_id))
         return RUN_KEY_MASK.including(each.value for each in found if each is not None and each.value)

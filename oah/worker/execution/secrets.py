@@ -7,7 +7,7 @@ from dataclasses import field, replace
 
 from oah.core.model.record import record
 from oah.core.model.runs.question import Question
-from oah.core.model.sessions.session import Session
+from oah.core.model.sessions.session import Session, guarded_secret_names, secret_names
 from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.providers.dummy_keys import is_placeholder_key
@@ -52,6 +52,16 @@ def resolve_variables(session: Session, secrets: Secrets, callers: Mapping[str, 
         else:
             bound[name] = secret
     return Variables(env, bound, known.including(values) if values else known)
+
+
+def read_former_secrets(session: Session, secrets: Secrets, *, masked: Session | None) -> list[str]:
+    """Read the values of the secrets that only other runs have had. Raises AgentError or Unavailable.
+
+    Those of `masked`, an earlier state of the session whose mask is still in use, are left out.
+    """
+    known = secret_names(session) | (set() if masked is None else guarded_secret_names(masked))
+    found = (secrets.resolve_secret(name, session.workspace_id) for name in sorted(session.former_secrets - known))
+    return [secret.value for secret in found if secret is not None]
 
 
 def mask_result(result: TurnResult, mask: SecretMask) -> TurnResult:

@@ -15,7 +15,7 @@ from alembic import command
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 from alembic.script import ScriptDirectory
-from sqlalchemy import text
+from sqlalchemy import select, text
 
 from docs.generators import sqlite_schema
 from oah import __version__
@@ -235,6 +235,40 @@ def test_migration_filenames_match_revisions() -> None:
     """Schema checks read filenames to avoid loading Alembic."""
     walked = ScriptDirectory.from_config(alembic_configuration()).walk_revisions()
     assert list_revisions() == tuple(script.revision for script in reversed(list(walked)))
+
+
+def test_migration_recovers_former_secrets_from_copies_the_audit_log_and_forks(empty_url: str) -> None:
+    store = open_store(empty_url)
+    with store._database.migration_transaction() as connection:
+        configuration = alembic_configuration()
+        configuration.attributes["connection"] = connection
+        command.upgrade(configuration, "0034")
+    is_postgres = empty_url.startswith("postgres")
+    clock = "now()" if is_postgres else "now_us()"
+    session = (
+        f"sessions (id, workspace_id, pool, agent, created_at, home) VALUES (:a, 'default', 'p', 'a', {clock}, :b)"
+    )
+    copy = "run_settings (session_id, version, settings) VALUES (:a, 1, :b)"
+    change = f"audit (at, actor, action, subject, data) VALUES ({clock}, 'me', 'session.changed', :a, :b)"
+    rows = [
+        *((session, name, None) for name in ("s1", "s4", "s5")),
+        (session, "s2", '{"forked_from": "s1"}'),
+        (session, "s3", '{"forked_from": "s2"}'),
+        (copy, "s1", '{"env": {"TOKEN": {"secret": "CRM"}, "PLAIN": "text"}}'),
+        (copy, "s4", "[]" if is_postgres else "{damaged"),
+        (change, "s2", '{"env": {"from": ["KEPT", "WIKI"], "to": ["KEPT"]}}'),
+        (change, "s5", '{"model": {"from": null, "to": "small"}}'),
+        (change, "deleted", '{"env": {"from": ["GONE"], "to": []}}'),
+    ]
+    with store._database.write() as connection:
+        for statement, name, document in rows:
+            connection.execute(text(f"INSERT INTO {statement}"), {"a": name, "b": document})
+    store.migrate()
+    with store._database.read() as connection:
+        stored = metadata.tables["sessions"].c
+        found = dict(connection.execute(select(stored.id, stored.former_secrets)).all())
+    assert found == {"s1": ["CRM"], "s2": ["CRM", "WIKI"], "s3": ["CRM", "WIKI"], "s4": None, "s5": None}
+    store.close()
 
 
 def test_migration_backfills_mailbox_counters(empty_url: str) -> None:

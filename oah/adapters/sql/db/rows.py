@@ -51,7 +51,7 @@ SESSION_COLUMNS = (
     "id", "workspace_id", "pool", "agent", "state", "created_at", "queued_count", "event_seq", "holds", "session_ref",
     "home", "cwd", "env", "title", "labels", "metadata", "closed_at", "worktree", "wake", "wake_failures", "wake_after",
     "wake_stopped", "wake_run_id", "unsettled", "parent_run_id", "usage", "has_uploads", "options", "checkout",
-    "actor", "caller_key",
+    "actor", "caller_key", "former_secrets",
 )  # fmt: skip
 WORKSPACE_COLUMNS = (
     "id", "name", "created_at", "weight", "max_active_runs", "max_queued_runs", "recovery_strategy",
@@ -121,14 +121,14 @@ def decode_objects(value: Any) -> list[dict[str, Any]]:
     return decode_or(lambda items: [{**each} for each in decode_json(items)], value, [])
 
 
-def _decode_hosts(value: Any) -> tuple[str, ...] | None:
-    """Decode a host list. A damaged one raises TypeError, so that it is never taken for the absence of a list."""
-    hosts = decode_json(value)
-    if hosts is None:
+def _decode_names(value: Any) -> tuple[str, ...] | None:
+    """Decode a list of hosts or secrets. A damaged one raises TypeError, so that it is never taken for no list."""
+    names = decode_json(value)
+    if names is None:
         return None
-    if not isinstance(hosts, list) or not all(isinstance(host, str) for host in hosts):
-        raise TypeError("allowed_hosts is not a list of strings")
-    return tuple(hosts)
+    if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
+        raise TypeError("expected a JSON list of names")
+    return tuple(names)
 
 
 def _decode_recovery(value: Any) -> dict[str, Any] | None:
@@ -216,7 +216,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
     (
         session_id, workspace_id, pool, agent, state, created, queued_count, event_seq, holds, session_ref, home, cwd,
         env, title, labels, metadata, closed, worktree, wake, wake_failures, wake_after, wake_stopped, wake_run,
-        unsettled, parent, usage, has_uploads, options, checkout, actor, key,
+        unsettled, parent, usage, has_uploads, options, checkout, actor, key, former_secrets,
     ) = row  # fmt: skip
     return Session(
         id=SessionId(session_id),
@@ -246,6 +246,7 @@ def session_from_row(row: Sequence[Any]) -> Session:
         checkout=None if checkout is None else from_stored(Checkout, decode_object(checkout)),
         has_uploads=bool(has_uploads),
         key=key,
+        former_secrets=frozenset(_decode_names(former_secrets) or ()),
         actor=actor,
         options=decode_options(decode_object(decode_json(options) or {})),
         parent_run_id=None if parent is None else RunId(parent),
@@ -282,7 +283,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         runs_burst=burst,
         idle_session_days=idle_days,
         defaults=SESSION_TEMPLATE.decode(decode_object(defaults) or {}),
-        allowed_hosts=_decode_hosts(allowed_hosts),
+        allowed_hosts=_decode_names(allowed_hosts),
         max_active_runs=active,
         max_queued_runs=queued,
         recovery_strategy=known,

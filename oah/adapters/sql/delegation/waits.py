@@ -31,7 +31,7 @@ from oah.adapters.sql.messaging.agent_transitions import (
     insert_agent_message,
     transition_message,
 )
-from oah.adapters.sql.messaging.relations import COVERED_BY, HELD, find_session, select_message_counts
+from oah.adapters.sql.messaging.relations import COVERED_BY, HELD, find_session, match_readable, select_message_counts
 from oah.adapters.sql.messaging.rows import decode_sender
 from oah.adapters.sql.messaging.wakes import LIVE, new_id, reload_session
 from oah.adapters.sql.runs.runs import load_runs
@@ -69,6 +69,7 @@ class MessageWaitRepository(Repository):
         """See `MessageWaitStore`. A poll that finds no reason to end an existing wait opens no write transaction."""
         unread = (_mail.session_id == fence.session_id) & (IS_UNDELIVERED if after_turn else MAY_BE_UNREAD)
         with self._database.read() as connection:
+            unread &= match_readable(self._database.statements(connection), fence.session_id)
             status = connection.scalar(select(runs.c.status).filter_by(id=fence.run_id, attempt=fence.attempt))
             session = find_session(connection, fence.session_id) if status == RunStatus.WAITING_TOOL else None
             is_overdue = limit is not None and _has_waited(connection, fence, call, limit)

@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from sqlalchemy import Connection, Select, func, select
+from sqlalchemy import ColumnElement, Connection, Select, func, select, true
 
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
+from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.transaction import pick_columns
 from oah.adapters.sql.runs.children import CASCADING_STOP_REASONS
 from oah.adapters.sql.runs.runs import load_runs
+from oah.adapters.sql.runs.session_settings import may_join_active_run
 from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.messaging.message import Sender
@@ -52,6 +54,14 @@ def admit_sender(connection: Connection, sender: Sender, recipient: Session) -> 
         message = f"you have sent {get_name(recipient)} {MAX_MESSAGES} messages, which counts as a loop"
         raise Conflict(message, code="message_loop", hint="end your turn")
     return {**fields, "name": get_name(origin)}
+
+
+def match_readable(sql: Statements, session_id: str) -> ColumnElement[bool]:
+    """Build the condition for the messages that the active run of a session may read.
+
+    A run with other settings than its session reads only those between a lead and its children, which are its own work.
+    """
+    return true() if may_join_active_run(sql, session_id) else _SENDER_NAME.is_not(None)
 
 
 def select_message_counts(recipients: Sequence[str], covering: str | None) -> Select[Any]:

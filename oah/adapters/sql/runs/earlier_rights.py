@@ -9,12 +9,12 @@ from sqlalchemy import select, update
 from oah.adapters.sql.db.rows import decode_description, session_from_row
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.runs.session_audit import SETTINGS_CHANGED
+from oah.adapters.sql.runs.session_settings import read_session_of_run
 from oah.adapters.sql.schema.maintenance import audit
-from oah.adapters.sql.schema.runs import run_settings, runs
+from oah.adapters.sql.schema.runs import runs
 from oah.core.model.runs.run import Run
 from oah.core.options import SUBMIT_WARNING
 from oah.core.policy.sessions.keys import explain_gained_rights
-from oah.core.policy.sessions.settings import apply_columns
 
 
 def warn_of_gained_rights(transaction: Transaction, found: Sequence[Run]) -> None:
@@ -33,8 +33,7 @@ def warn_of_gained_rights(transaction: Transaction, found: Sequence[Run]) -> Non
         ]
         if not changes:
             continue
-        copy = select(run_settings.c.settings).filter_by(session_id=run.session_id, version=run.settings_version)
-        session = apply_columns(by_id[run.session_id], decode_description(connection.scalar(copy)))
+        session = read_session_of_run(connection, by_id[run.session_id], run)
         if warning := explain_gained_rights(changes, session):
             stored = decode_description(connection.scalar(select(runs.c.options).filter_by(id=run.id)))
             connection.execute(update(runs).filter_by(id=run.id).values(options={**stored, SUBMIT_WARNING: warning}))

@@ -8,10 +8,13 @@ from typing import Any, cast
 
 from oah.core.model.fields import SETTING_OPTIONS
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.session import Session
+from oah.core.model.sessions.session import Session, guarded_secret_names
 from oah.core.options import APPROVALS_WITHDRAWN, OWN_PERMISSIONS, PENDING_SETTINGS, Permissions, SessionOptions
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.sessions import own_permissions
+
+_APPLIED = "kept_for_rollback"
+"""Marks a stored request that has already been applied. Releases 0.10.0 and 0.11.0 wrote it."""
 
 
 def read_settings(session: Session) -> dict[str, Any]:
@@ -44,7 +47,20 @@ def apply_columns(session: Session, columns: Mapping[str, Any]) -> Session:
     """Return the session as it would be after an update with the result of `to_columns`."""
     merged = {**session.options, **columns.get("options", {})}
     options = {name: value for name, value in merged.items() if value is not None}
-    return replace(session, env=columns.get("env", session.env), options=cast(SessionOptions, options))
+    updated = replace(session, env=columns.get("env", session.env), options=cast(SessionOptions, options))
+    return updated if updated.env == session.env else replace(updated, former_secrets=guarded_secret_names(session))
+
+
+def apply_run_settings(session: Session, run: Run, copy: Mapping[str, Any] | None) -> Session:
+    """Return a session with the settings of one of its runs. `copy` is the run's own copy of them, if it has one."""
+    request = read_request(run.options)
+    return apply_columns(apply_columns(session, copy or {}), request or {})
+
+
+def read_request(run_options: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Return the settings that a run's request has named, until its first start applies them."""
+    request: Mapping[str, Any] | None = run_options.get(PENDING_SETTINGS)
+    return None if request is None or _APPLIED in request else request
 
 
 def copy_settings(session: Session) -> dict[str, Any]:
