@@ -57,7 +57,7 @@ class AccessCalls(ClientBase):
             max_queued_runs: Maximum number of queued runs.
             runs_per_minute: Rate limit for submits.
             runs_burst: Number of submits allowed at once. Defaults to one minute's worth.
-            recovery_strategy: `fail`, `requeue_running` or `requeue_all`, for runs that lose their worker.
+            recovery_strategy: `fail`, `requeue_safe`, `requeue_running` or `requeue_all`, for interrupted runs.
             recovery_max_attempts: Maximum number of times that recovery requeues a run.
 
         Returns:

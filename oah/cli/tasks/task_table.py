@@ -75,7 +75,7 @@ def print_next_steps(tasks: Sequence[documents.Task]) -> None:
         verb = "publish" if all(each["repository"] for each in ready) else "apply"
         steps.append(f"`oah session diff` and `oah session {verb}` take a diff")
     if failed := next((each["run_id"] for each in waiting if each["state"] == "failed"), None):
-        steps.append(f"`oah requeue {short_id(failed)}` repeats a failed run")
+        steps.append(f"`oah run show {short_id(failed)}` explains a failed run, and `oah requeue` repeats it")
     if stopped := next((each["session_id"] for each in waiting if each["state"] == "stopped"), None):
         steps.append(f"`oah exec --follow --session {short_id(stopped)}` resumes an interrupted task")
     if waiting:

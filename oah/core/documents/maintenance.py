@@ -70,6 +70,7 @@ class RequeueCause(TypedDict):
     agent: Annotated[str, "Name of the agent profile."]
     runs: Annotated[int, "Number of runs."]
     closed: NotRequired[Annotated[int, "How many of them cannot be requeued, because their sessions are closed."]]
+    reason: NotRequired[Annotated[str | None, "Reason of the recovery that failed or quarantined them."]]
 
 
 class RequeueResult(TypedDict):

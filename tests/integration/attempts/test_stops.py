@@ -107,7 +107,8 @@ def test_drain_can_fail_the_run_and_still_saves_its_files(site):
         ([False, True], {}, None, "failed"),
         ([True, False], {}, None, "failed"),
         ([False, False], {}, "requeue", "queued"),
-        ([True, True], {"recovery": {"strategy": "fail"}}, None, "failed"),
+        ([True, True], {"recovery": {"strategy": "fail"}}, None, "queued"),
+        ([False, True], {"recovery": {"strategy": "fail"}}, None, "failed"),
     ],
 )
 def test_drain_releases_a_waiting_run_only_if_its_tool_cannot_have_acted(site, untouched, fields, then, status):

@@ -7,7 +7,7 @@ import pytest
 from oah.core.policy.changes.pacing import find_window
 from oah.errors import InvalidRequest, NotFound
 from tests.support import eventually
-from tests.support.agents.scripted_agent import hold
+from tests.support.agents.scripted_agent import failure, hold
 from tests.support.harnesses.attempts import AGENT
 from tests.support.harnesses.change_world import NAME, SCRIPT, results
 
@@ -252,6 +252,23 @@ def test_run_gives_up_its_slot_between_the_push_and_a_pull_request_that_must_wai
     world.site.start_worker()
     eventually(lambda: "publish_paced" in (world.rows()["shop"]["note"] or ""))
     assert (world.states(), shop.head(NAME) is not None, shop.states) == ({"shop": "queued"}, True, [])
+
+
+@pytest.mark.parametrize(
+    ("run", "is_retried"),
+    [
+        ({}, True),
+        ({"recovery": {"strategy": "fail"}}, False),
+        ({"recovery": {"strategy": "fail"}, "max_retries": 1}, True),
+    ],
+)
+def test_change_adds_no_retries_under_fail(world, run, is_retried):
+    world.add("shop")
+    world.site.agent.will(failure("provider_unavailable"))
+    world.start(run=run)
+    world.site.start_worker()
+    [started] = eventually(lambda: [each for each in world.client.runs() if each["failed_attempts"]])
+    assert (started["status"] != "failed") == is_retried
 
 
 @pytest.mark.parametrize(

@@ -63,6 +63,17 @@ requeue_all     | claimed      | spent    | no     | queued    | -           | -
 requeue_all     | claimed      | -        | yes    | cancelled | -           | -           | -                                   | -                       | interactive
 requeue_all     | none         | -        | no     | completed | -           | -           | -                                   | -                       | interactive
 requeue_all     | none         | -        | yes    | completed | -           | -           | -                                   | -                       | interactive
+requeue_safe    | running      | left     | no     | queued    | -           | requeued    | worker_lost                         | recovered queued        | interactive
+requeue_safe    | running      | spent    | no     | failed    | worker_lost | quarantined | max_attempts_exhausted              | quarantined failed      | interactive
+requeue_safe    | running      | -        | yes    | cancelled | -           | -           | -                                   | cancelled               | interactive
+requeue_safe    | waiting_tool | left     | no     | queued    | -           | requeued    | worker_lost                         | recovered queued        | interactive
+requeue_safe    | waiting_tool | spent    | no     | failed    | worker_lost | quarantined | max_attempts_exhausted              | quarantined failed      | interactive
+requeue_safe    | waiting_tool | -        | yes    | cancelled | -           | -           | -                                   | cancelled               | interactive
+requeue_safe    | claimed      | left     | no     | queued    | -           | -           | -                                   | -                       | interactive
+requeue_safe    | claimed      | spent    | no     | queued    | -           | -           | -                                   | -                       | suspect
+requeue_safe    | claimed      | -        | yes    | cancelled | -           | -           | -                                   | -                       | interactive
+requeue_safe    | none         | -        | no     | completed | -           | -           | -                                   | -                       | interactive
+requeue_safe    | none         | -        | yes    | completed | -           | -           | -                                   | -                       | interactive
 """  # noqa: E501
 
 

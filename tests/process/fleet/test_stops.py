@@ -192,3 +192,28 @@ def test_single_process_fails_lost_runs_by_default(start_fleet: Callable[..., Fl
     assert lost["recovery"]["strategy"] == "fail"
     assert fleet.client.wait(behind, timeout=20)["status"] == "completed"
     assert fleet.client.result(behind)["output"] == "behind\n"
+
+
+@pytest.mark.parametrize("how", ["kill", "drain", "rollout", "sigterm"])
+def test_script_under_fail_runs_once(arena: FleetHarness, how: str) -> None:
+    fleet, client = arena.fleet, arena.fleet.client
+    arena.only("worker-1")
+    session = client.create_session("shell")["id"]
+    run = client.submit(session, "echo x >> lines; echo written; sleep 600", recovery={"strategy": "fail"})["id"]
+    next(event for event in client.stream(run) if event.type == "run.output")
+    worker = client.run(run)["worker_id"]
+    if how == "drain":
+        client.drain(worker, deadline_seconds=0, then="requeue")
+        fleet.wait_exit("worker-1", within=60)
+    elif how == "rollout":
+        with fleet.supervised():
+            rollout = client.restart_pool("default", batch=2, deadline_seconds=0, settle_seconds=0)["id"]
+            eventually(lambda: client.rollout(rollout)["state"] == "completed", within=120)
+    else:
+        fleet.kill("worker-1", signal.SIGKILL if how == "kill" else signal.SIGTERM, reap=60)
+    if how != "rollout":
+        fleet.restart("worker-1")
+    ended = client.wait(run, timeout=120)
+    assert (ended["error"]["code"], ended["attempt"]) == ("worker_lost" if how == "kill" else "worker_drained", 1)
+    count = client.wait(client.submit(session, "wc -l < lines")["id"], timeout=120)
+    assert client.output(count["id"]) == "1\n"

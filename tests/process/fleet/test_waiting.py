@@ -296,7 +296,7 @@ def test_drain_requeues_waiting_run_unless_its_strategy_is_fail(arena: FleetHarn
     client.drain("worker-3", deadline_seconds=0)
     assert arena.fleet.wait_exit("worker-3", within=30) == 0
     row = arena.run(once)
-    assert (row["status"], row["error_code"], row["recovery_state"]) == ("failed", "worker_lost", "failed")
+    assert (row["status"], row["error_code"], row["recovery_state"]) == ("failed", "worker_drained", "failed")
     _answer_after_restart(arena, client, run)
 
 

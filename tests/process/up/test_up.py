@@ -93,6 +93,24 @@ def test_up_serves_runs_and_cleans_up_on_ctrl_c(start: Start, short_tmp: Path) -
     assert not up.has_printed("killed after the grace period")
 
 
+def test_script_under_fail_runs_once_across_a_restart(start: Start) -> None:
+    env = {"OAH_WORKER__DRAIN_GRACE_SECONDS": "0"}
+    up = start("--workers", "1", env=env)
+    up.wait_for("ready: ")
+    session = up.client.create_session("shell")["id"]
+    run = up.client.submit(session, "echo x >> lines; echo written; sleep 600", recovery={"strategy": "fail"})["id"]
+    next(event for event in up.client.stream(run) if event.type == "run.output")
+    up.ctrl_c()
+    assert up.process.wait(60) == 0, "\n".join(up.lines[-40:])
+
+    up = start("--workers", "1", env=env)
+    up.wait_for("ready: ")
+    count = up.oah("run", "submit", session, "wc -l < lines", "--wait")
+    assert (count.stdout, up.client.run(run)["error"]["code"]) == ("1\n", "worker_drained")
+    up.ctrl_c()
+    assert up.process.wait(60) == 0
+
+
 SCALES = {
     "OAH_LEASE_SECONDS": "6",
     "OAH_SCALE__EVERY_SECONDS": "0.5",

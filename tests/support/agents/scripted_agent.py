@@ -75,9 +75,21 @@ class Turn:
     def call_tool(self, script):
         step = StepReport(script, StepKind.TOOL, "Bash")
         self.control.on_step(step)
+        self.await_gate()
         done = self.program.shell(script, self.env)
         assert done.returncode == 0, f"{script}: {done.stdout}"
         self.control.on_step(replace(step, outcome=StepOutcome.COMPLETED))
+
+    def start_call(self, command, name="Bash", **data):
+        """Report the start of a call that never ends, and return its step."""
+        step = StepReport(command, StepKind.TOOL, name, data={"input": {"command": command}, **data})
+        self.control.on_step(step)
+        self.await_gate()
+        return step
+
+    def await_gate(self):
+        if self.spec.holds_calls:
+            eventually(self.control.store_steps, description="the stored step")
 
     def call_model(self):
         """Send a request through the worker's proxy, and return its status."""
@@ -90,6 +102,7 @@ class Script:
 
     An action is a shell script, a `TurnResult`, an exception, a function of the `Turn`, or a list of these. If it gives
     no result, an agent replies `Done.`. A launch takes the next of `openings`: an exception, a `ResumeInfo` or None.
+    Each of `refusals` is the result of a turn whose text never reaches the agent.
     """
 
     def __init__(self, program):
@@ -97,6 +110,7 @@ class Script:
         self.actions = deque()
         self.default = []
         self.openings = deque()
+        self.refusals = deque()
         self.programs = []
         self.turns = []
         self.held = deque()
@@ -206,6 +220,8 @@ class Agent(Program):
         self.bound_to = (run_id, attempt)
 
     def run_turn(self, request, control):
+        if self.script.refusals:
+            return self.script.refusals.popleft()
         self._record.write_text(json.dumps([request.turn, request.attempt]) if request.turn else "")
         request.delivered(InjectionOutcome.CONFIRMED)
         request.progressed(TurnProgress(answered=not request.continues))

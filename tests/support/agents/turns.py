@@ -46,6 +46,9 @@ class HeldTurn:
         self.asked.append(question)
         return self.answers.pop(0) if self.answers else None
 
+    def store_steps(self) -> bool:
+        return True
+
     def on_step(self, report: StepReport) -> None:
         self.steps.append(report)
 

@@ -222,7 +222,7 @@ _START_PRECONDITIONS: Mapping[str, tuple[frozenset[str], str]] = {
     "recovered": (frozenset({"worker_lost"}), "run.recovered"),
     "released": (frozenset({"released"}), "run.released"),
     "retried": (frozenset({"failed", "timed_out"}), "run.retrying"),
-    "requeued": (TERMINAL | {"worker_lost"}, "run.queued"),
+    "requeued": (TERMINAL | {"worker_lost", "refused"}, "run.queued"),
 }
 """Maps an attempt's start reason to the allowed outcomes of the previous attempt and the required event."""
 

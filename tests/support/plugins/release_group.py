@@ -36,6 +36,11 @@ MOVED = (
     "system/agents/*claude-code-acp*",
     "system/agents/*codex-acp*",
     "system/agents/test_same_as_acp.py::*",
+    # An open command stays for both agents, and so do Codex's script and the outage.
+    *(
+        f"system/agents/test_calls_in_doubt.py::*{case}*"
+        for case in ("drain", "thinking", "approval", "subagent", "background", "mcp", "lost_disk")
+    ),
     # The same journey stays with the other agent.
     "process/agents/test_real_homes.py::*[claude-code]",
     "system/agents/test_quick_start.py::test_one_command_*[codex*",

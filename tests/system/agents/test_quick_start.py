@@ -234,7 +234,7 @@ def test_crash_brings_back_a_persons_question_and_quarantines_that_of_a_script(l
         scripted = laptop.exec(*arguments, model.plan(call)).stdout.strip()
         crash(typed, scripted)
         assert (show(typed)["status"], show(typed)["recovery"]["strategy"]) == ("queued", "requeue_all")
-        assert f"`oah requeue {scripted}`" in show(scripted)["error"]["message"]
+        assert f"`oah run steps {scripted}`" in show(scripted)["error"]["message"]
         laptop.oah("run", "input", typed, "yes")
         assert json.loads(laptop.oah("run", "wait", typed, "--json"))["status"] == "completed"
         assert (laptop.repository / "log").read_text() == "once\n"

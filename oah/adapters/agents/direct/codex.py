@@ -257,6 +257,8 @@ class CodexClient(DirectClient):
                 action()
         elif method == "turn/completed" and self._turn.response is None and self._is_prompt_accepted:
             self._turn.response = codex.convert_turn(get_object(params, "turn"))
+        elif method == "thread/tokenUsage/updated":
+            self._update("usage_update", {})
         elif method == "model/rerouted":
             self._introduce(fallback=get_text(params, "toModel"))
             self._warn(describe_fallback(get_text(params, "toModel")))

@@ -25,7 +25,6 @@ from oah.core.model.runs.run import (
     Attempt,
     OrderMode,
     RecoveryState,
-    RecoveryStrategy,
     Run,
     RunClass,
     RunError,
@@ -37,6 +36,7 @@ from oah.core.model.runs.run import (
 )
 from oah.core.model.sessions.session import HoldReason, Session, SessionState
 from oah.core.model.storage.home import session_home_from_dict, worktree_from_dict
+from oah.core.policy.recovery.lost_runs import parse_strategy
 
 RUN_COLUMNS = (
     "id", "session_id", "workspace_id", "position", "class", "status", "input", "created_at", "queued_at", "deferred",
@@ -273,7 +273,6 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         allowed_hosts,
         idle_days,
     ) = row
-    known = RecoveryStrategy(strategy) if strategy in set(RecoveryStrategy) else None
     return Workspace(
         id=WorkspaceId(workspace_id),
         name=name,
@@ -286,7 +285,7 @@ def workspace_from_row(row: Sequence[Any]) -> Workspace:
         allowed_hosts=_decode_names(allowed_hosts),
         max_active_runs=active,
         max_queued_runs=queued,
-        recovery_strategy=known,
+        recovery_strategy=parse_strategy(strategy),
         recovery_max_attempts=max_attempts,
         answers=tuple({**rule} for rule in decode_json(answers) or ()),
         worktree=worktree_from_dict(decode_object(worktree)),

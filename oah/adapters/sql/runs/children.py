@@ -35,6 +35,7 @@ from oah.core.model.runs.run import StopReason
 from oah.core.model.runs.step import StepKind
 from oah.core.model.sessions.session import Session
 from oah.errors import Conflict
+from oah.ports.store.dispatch.recovery import AttemptEnd
 from oah.ports.store.sessions.children import ParentAttempt
 
 LIVE = ("queued", "running", "waiting_tool")
@@ -121,7 +122,7 @@ def find_children_to_cancel(connection: Connection, parents: Sequence[RunId]) ->
         ~exists().where(
             run_attempts.c.run_id == parent.c.id,
             run_attempts.c.attempt == parent.c.attempt,
-            run_attempts.c.outcome == WORKER_LOST,
+            run_attempts.c.outcome.in_([WORKER_LOST, AttemptEnd.REFUSED.value]),
         ),
         exists().where(delegations.c.session_id == child.c.session_id),
     )

@@ -21,12 +21,12 @@ from oah.adapters.sql.schema.runs import run_events, run_steps, runs, session_ow
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import Run, RunStatus, Step
-from oah.core.model.runs.step import StepKind, StepOutcome
+from oah.core.model.runs.step import MAX_STEPS_PER_RUN, StepKind, StepOutcome
 from oah.core.policy.runs.step_tracker import select_step_timeout
 from oah.errors import Conflict, LimitReached, NotFound
 from oah.ports.store.fleet.commands import CommandKind, InputDelivery
 from oah.ports.store.protocol import RunFence
-from oah.ports.store.runs.steps import MAX_STEPS_PER_RUN, MIN_PROGRESS_INTERVAL, NewStep, RunCaller, RunUpdateResult
+from oah.ports.store.runs.steps import MIN_PROGRESS_INTERVAL, NewStep, RunCaller, RunUpdateResult
 
 ACTIVE = ("running", "waiting_tool")
 _RECENT_EVENTS = 32

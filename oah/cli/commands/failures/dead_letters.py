@@ -46,6 +46,7 @@ _QUARANTINE_COLUMNS = (
     ("ENDED", lambda item: format_age(item.get("ended_at"))),
     ("NOTE", field("note")),
     ("INPUT", field("input")),
+    ("MAY HAVE ACTED", lambda item: "; ".join((item.get("recovery") or {}).get("calls_in_doubt", ())) or None),
 )
 _MAX_PREVIEW_ITEMS = 20
 """Maximum number of dead letters listed in a confirmation prompt."""

@@ -150,8 +150,10 @@ class OptionsTable(Schema):
     """The program passes a prompt of several lines to a model. ACP needs no entry."""
     tool_hook: LaunchTable | None = None
     """Makes `sh "$OAH_SCRATCH/guard"` a `PreToolUse` hook, for deny rules and for the log `{scratch}/tools.jsonl`."""
+    hook_tool_names: Mapping[str, str] = {}
+    """The step's name for each tool that has another name in `tool_hook`."""
     deny_rules: LaunchTable | None = None
-    """Applies if there are deny rules, to keep tool calls from bypassing `tool_hook`."""
+    """Applies with deny rules or `requeue_safe`, to keep tool calls from bypassing `tool_hook`."""
     user_rules: LaunchTable | None = None
     """Passes the `permissions` of the caller's `settings.json` as `{json}`, which stays a table in `config`."""
     user_environment: LaunchTable | None = None
@@ -187,6 +189,7 @@ class OptionsTable(Schema):
             "default_permissions",
             "approve_apply",
             "mentions",
+            "hook_tool_names",
         }
         names = {name for name, value in self if value} - internal
         names |= {"project_config"} if self.ignore_project else set()

@@ -1,6 +1,7 @@
 """Derive a turn's steps from tool call updates.
 
-The protocol does not report model calls. A model step covers each period in which no tool call is open.
+The protocol does not report model calls. A model step covers each period in which no tool call is open and no
+script runs. A *script* is code with which Codex's model makes several calls, and gets their results together.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 
 SUBAGENT_FIELD = "bySubagent"
 """A client adds it to the update of a tool call that a subagent has made."""
+_SCRIPT_CALL = "exec-"
+"""Starts the ID of a call that a script makes."""
 _OUTCOMES = {"completed": StepOutcome.COMPLETED, "failed": StepOutcome.FAILED}
 _KINDS_WITH_INPUT = ("read", "edit", "search", "execute", "fetch")
 _MAX_STREAMED_CHARACTERS = 100_000
@@ -32,6 +35,7 @@ class StepLog:
         self._started_tools: set[str] = set()
         self._ended_tools: set[str] = set()
         self._model_call: str | None = None
+        self._is_in_script = False
         self.denied = False
         """Whether permission for a tool call was refused."""
         self._start_model_call()
@@ -79,6 +83,12 @@ class StepLog:
         if call_id in self._open_tools:
             self._end_tool(call_id, StepOutcome.DENIED, {})
 
+    def end_script(self) -> None:
+        """Record that the model has got a script's results. The program then reports its usage, or the model speaks."""
+        was_in_script, self._is_in_script = self._is_in_script, False
+        if was_in_script and not self._open_tools:
+            self._start_model_call()
+
     def end_model_call(self, outcome: StepOutcome) -> None:
         """End the model step if one is open."""
         if self._model_call is not None:
@@ -93,6 +103,7 @@ class StepLog:
     def _start_tool(self, call_id: str, call: Json) -> None:
         self.end_model_call(StepOutcome.COMPLETED)
         self._started_tools.add(call_id)
+        self._is_in_script |= _is_scripted(call)
         name = get_text(call, "name") or get_text(call, "_meta", "toolName") or get_text(call, "kind")
         self._reports.append(StepReport(call_id, StepKind.TOOL, name or "tool", data=_describe_input(call)))
 
@@ -100,7 +111,7 @@ class StepLog:
         data = {**_describe_input(self._open_tools.pop(call_id)), **output}
         self._ended_tools.add(call_id)
         self._reports.append(StepReport(call_id, StepKind.TOOL, outcome=outcome, data=data))
-        if not self._open_tools:
+        if not (self._open_tools or self._is_in_script):
             self._start_model_call()
 
     def _start_model_call(self) -> None:
@@ -113,6 +124,10 @@ def _awaits_input(call: Json) -> bool:
     return call.get("status") == "pending" and call.get("rawInput") == {} and call.get("kind") in _KINDS_WITH_INPUT
 
 
+def _is_scripted(call: Json) -> bool:
+    return get_text(call, "toolCallId").startswith(_SCRIPT_CALL) and not call.get(SUBAGENT_FIELD)
+
+
 def _describe_input(call: Json) -> Json:
     data: dict[str, object] = {"input": call.get("rawInput") or get_text(call, "title")}
     diffs = [each for each in get_list(call, "content") if get_text(each, "type") == "diff"]
@@ -123,6 +138,8 @@ def _describe_input(call: Json) -> Json:
     extensions = get_object(call, "_meta").values()
     if call.get(SUBAGENT_FIELD) or any(get_text(each, "parentToolUseId") for each in extensions):
         data["subagent"] = True
+    if _is_scripted(call):
+        data["scripted"] = True
     return data
 
 

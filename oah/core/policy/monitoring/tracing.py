@@ -14,7 +14,7 @@ from oah.core.model.runs.trace import RunHistory, Span
 
 _TRACE_ID = re.compile(r"(?!0{32})[0-9a-f]{32}")
 _TRACEPARENT = re.compile(rf"00-({_TRACE_ID.pattern})-((?!0{{16}})[0-9a-f]{{16}})-([0-9a-f]{{2}})")
-_FAILURES = frozenset({"failed", "timed_out", "worker_lost"})
+_FAILURES = frozenset({"failed", "timed_out", "worker_lost", "refused"})
 _OPERATIONS = {"model": "chat", "tool": "execute_tool"}
 
 

@@ -157,8 +157,8 @@ def test_owner_includes_run_and_workspace_policies(store_driver: StoreDriver) ->
     assert store_driver.owner("s2").run_policy == Override(Strategy.REQUEUE_ALL, 0)
     assert {owner.workspace_policy for owner in store_driver.store.owners.list_owners()} == {Override(Strategy.FAIL, 7)}
     store_driver.behind.query("UPDATE workspaces SET recovery_strategy = 'of_a_later_release'")
-    assert store_driver.owner().workspace_policy == Override(None, 7)
-    assert store_driver.store.access.get_workspace("default").recovery_strategy is None
+    assert store_driver.owner().workspace_policy == Override(Strategy.FAIL, 7)
+    assert store_driver.store.access.get_workspace("default").recovery_strategy is Strategy.FAIL
 
 
 @pytest.mark.parametrize(

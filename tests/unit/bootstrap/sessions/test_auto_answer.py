@@ -8,7 +8,7 @@ from oah.bootstrap.sessions.auto_answer import WorkspaceRuleCache
 
 def test_invalid_rules_affect_only_their_own_workspace() -> None:
     workspaces = [
-        SimpleNamespace(id=name, answers=[{"action": "deny", "name": name, "matches": pattern}])
+        SimpleNamespace(id=name, recovery_strategy=None, answers=[{"action": "deny", "name": name, "matches": pattern}])
         for name, pattern in (("bad", "("), ("good", "rm"))
     ]
     rules = WorkspaceRuleCache(SimpleNamespace(list_workspaces=lambda: workspaces), SystemClock())

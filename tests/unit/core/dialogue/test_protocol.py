@@ -87,6 +87,15 @@ def test_model_steps_cover_the_time_between_tool_calls() -> None:
     ]
 
 
+def test_model_step_starts_only_when_a_script_has_returned_its_results() -> None:
+    calls = [tool(name, status) for name in ("exec-1", "exec-2") for status in ("pending", "completed")]
+    state = play(*calls)
+    [_, _, *reports] = state.steps.take_reports()
+    assert [(step.kind, step.data["scripted"]) for step in reports] == [("tool", True)] * 4
+    state.apply({"sessionUpdate": "usage_update"})
+    assert [(step.kind, step.outcome) for step in state.steps.take_reports()] == [("model", None)]
+
+
 @pytest.mark.parametrize(("command", "chosen"), [("ls", "allow_once"), ("git push", "reject_once"), ("make", None)])
 def test_rules_match_the_command_and_choose_a_one_time_option(command: str, chosen: str | None) -> None:
     tables = [{"action": "allow", "matches": "^ls$"}, {"action": "deny", "matches": "^git push"}]

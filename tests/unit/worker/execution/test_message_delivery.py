@@ -47,7 +47,9 @@ def make_inbox(kind=RunKind.PROMPT, session=None, *, takes_messages=True, on_eve
         **{"record_injections": [RecordedInjections((MessageState.ACKED,), 7)], "end_wake": [None], **answers}
     )
     deliverer = MessageDeliverer(store.agent_messages, NullTelemetry(), 5, on_events)
-    return Inbox(deliverer, Assignment(begun, F, ReadyClass.INTERACTIVE), takes_messages=takes_messages), store
+    return Inbox(
+        deliverer, Assignment(begun, F, ReadyClass.INTERACTIVE), takes_messages=takes_messages, once=False
+    ), store
 
 
 def recorded_injection(store: Scripted) -> InjectionReport:

@@ -59,6 +59,8 @@ function Quarantine({ query }) {
   const columns = {
     Run,
     Reason: (run) => words(run.recovery?.reason ?? "unknown"),
+    "May have acted": (run) =>
+      run.recovery?.calls_in_doubt?.map((call) => html`<div class="wrap"><code>${call}</code></div>`),
     Prompt,
     Agent,
     Recoveries: (run) => run.recovery_attempts,

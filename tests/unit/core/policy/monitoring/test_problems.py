@@ -114,6 +114,13 @@ def test_quarantine_states_its_reason_and_requeues_nothing_unseen():
     assert found.commands[-1].endswith("--dry-run")
 
 
+@pytest.mark.parametrize("others", [[], [ended("b", 9)]], ids=["pool", "worker"])
+@pytest.mark.parametrize("code", ["worker_lost", "host_lost", "worker_drained", "agent_exited"])
+def test_cure_only_lists_the_runs_that_an_interruption_has_ended(code, others):
+    [found] = problems.find_failures([ended("a", 9, code), *others], [], WORKERS, lambda pool, code: [])
+    assert found.commands[-1].endswith("--yes --wait" if code == "agent_exited" else "--dry-run")
+
+
 def test_incident_of_a_pool_reaches_back_to_the_last_pause():
     times = [at(0), at(-800), at(-1600), at(-2600)]
     [found] = problems.find_failures([ended("a", 9, KEY)], [], WORKERS, lambda pool, code: times)

@@ -141,10 +141,11 @@ def test_attended_conversation_requeues_all_unless_a_strategy_is_set(source: Sou
     assert found.strategy_from is source
 
 
-def test_empty_or_unknown_override_is_ignored() -> None:
+def test_empty_override_is_ignored_and_an_unknown_strategy_counts_as_fail() -> None:
     deployment = RecoveryRules(Strategy.REQUEUE_RUNNING, 3)
     assert resolve(deployment).rules == deployment
-    assert parse_override(None, None) == parse_override("of_a_later_release", None) == Override()
+    assert parse_override(None, None) == Override()
+    assert parse_override("of_a_later_release", None) == Override(Strategy.FAIL)
     assert parse_override("requeue_all", 0) == Override(Strategy.REQUEUE_ALL, 0)
 
 

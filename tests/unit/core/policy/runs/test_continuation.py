@@ -115,7 +115,7 @@ def test_notice_is_short_valid_input_whatever_the_calls_hold():
     notice = write_notice(plan_continuation(OpenTurn(KEY, 1), None, steps), steps, new_cwd="/new", omitted=["target"])
     assert find_input_error(notice, limit=12_000) is None
     assert "\n- forged" not in notice
-    assert all(each in notice for each in ("and 460 later calls", '"/new"', '["target"]'))
+    assert all(each in notice for each in ("and 460 other calls", '"/new"', '["target"]'))
 
 
 def test_notice_warns_of_missing_calls_and_files_without_any_steps():
@@ -181,4 +181,4 @@ def test_listed_call_has_its_name_ending_and_input(step, ending):
 def test_plain_notice_reports_no_missing_changes_and_no_further_calls():
     steps = [call(number, 1, None) for number in range(40)]
     notice = write_notice(plan_continuation(OpenTurn(KEY, 1), None, steps), steps)
-    assert "may lack changes" not in notice and "later calls" not in notice
+    assert "may lack changes" not in notice and "other calls" not in notice
