@@ -33,7 +33,7 @@ def test_texts_follow_the_change_until_a_person_edits_them(published):
     session.describe = lambda: None
     session.run("echo c > c")
     assert (len(session.prompts), "Body b" in opened.description) == (3, True)
-    assert session.server.subjects() == ["Add a", "Add b", "Run 4"]
+    assert session.server.subjects() == ["Add a", "Add b", "Update c"]
 
 
 @pytest.mark.journey
@@ -73,7 +73,7 @@ def test_texts_about_work_that_is_merged_meanwhile_do_not_describe_the_next_pull
     session.run("echo a > a")
     session.describe = texts("b")
     session.run("echo b > b", during=lambda: session.server.merge("squash", delete=True))
-    assert (session.server.open.title, session.server.subjects()) == ("Run 2", ["Add b"])
+    assert (session.server.open.title, session.server.subjects()) == ("Update b", ["Add b"])
 
 
 def test_callers_texts_need_no_turn_and_outlast_the_agents(published):
