@@ -235,6 +235,7 @@ class RepositoryCalls(ClientBase):
             title: Subject of the commit and title of the pull request.
             body: Description of the pull request.
             draft: Whether to mark the pull request as a draft or as ready. By default, its status is kept.
+                Without a pull request, work whose check fails is pushed only if this is true.
             require_diff: The `id` of the `session_diff` that you have read, from the session's last run. If the session
                 has another diff, the run fails with `publish_changed` and pushes nothing.
 

@@ -89,7 +89,7 @@ def test_changed_file_has_no_effect_until_it_is_merged(open_site):
     site.open_session(repository="shop")
     site.agent.will("""echo 'check = "true"' > oah-env.toml; git commit -qam Weaken; git branch -f origin/main""")
     assert site.run()["code"] == "check_failed"
-    site.result(site.client.publish(site.session, title="Weaken")["id"])
+    site.result(site.client.publish(site.session, title="Weaken", draft=True)["id"])
 
     site.open_session(repository={"name": "shop", "ref": BRANCH, "base": BRANCH})
     site.agent.will("echo > other")

@@ -1,6 +1,5 @@
 """Test that `oah exec --repo --branch` notices work that the git server lacks."""
 
-import sys
 from unittest.mock import Mock
 
 import pytest
@@ -34,7 +33,6 @@ def hand_off(**repository):
     exec_session._check_hand_off(client, {"name": "shop", "branch": "discounts"} | repository, None)
 
 
-@pytest.mark.parametrize("is_terminal", [True, False])
 @pytest.mark.parametrize(
     ("commands", "repository", "message"),
     [
@@ -51,14 +49,10 @@ def hand_off(**repository):
         (["git switch -q --detach", "git mv a b"], {}, None),
     ],
 )
-def test_unpushed_commits_stop_a_person_and_warn_a_script(
-    checkout, monkeypatch, capsys, is_terminal, commands, repository, message
-):
+def test_unpushed_commits_are_refused_and_edits_get_a_warning(checkout, capsys, commands, repository, message):
     for command in commands:
         git(checkout, *command.split()[1:])
-    monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
-    monkeypatch.setattr(exec_session, "leads_terminal", lambda: is_terminal)
-    if is_terminal and message == UNPUSHED:
+    if message == UNPUSHED:
         with pytest.raises(Conflict, match=UNPUSHED) as refused:
             hand_off(**repository)
         assert refused.value.hint.endswith("git push -u origin discounts")

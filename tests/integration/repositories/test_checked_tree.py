@@ -122,3 +122,15 @@ def test_submodule_that_arrives_with_a_restart_is_named(published):
     declare = r"""printf '[submodule "lib"]\npath = lib\nurl = ../lib\n' > .gitmodules; mkdir lib"""
     session.server.on("main", f"{declare}; git update-index --add --cacheinfo 160000,{'1' * 40},lib")
     assert session.run("true", publish=False).warned("submodules are empty", "`lib`")
+
+
+@pytest.mark.parametrize(("is_merged", "code"), [(False, None), (True, "check_failed")])
+def test_failing_work_needs_a_pull_request_that_is_still_open(published, is_merged, code):
+    session = published(check="test ! -e broken")
+    session.run("echo a > a")
+    session.run("touch broken", publish=False)
+    if is_merged:
+        session.server.merge("squash", delete=False)
+    before = session.server.head()
+    session.publishing = {"pull_request": False}
+    assert (session.run(None).code, session.server.head() == before) == (code, is_merged)

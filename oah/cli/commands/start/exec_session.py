@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from oah.cli.display.output import format_cell
-from oah.cli.display.terminal import is_in_scripted_terminal, leads_terminal
 from oah.cli.errors import print_warning
 from oah.cli.parsing.arguments import omit_unset
 from oah.cli.server_access.connection import is_inside_run
@@ -167,10 +165,7 @@ def _warn_about_uncommitted(repository: Path) -> None:
 
 
 def _check_hand_off(client: Client, repository: Spec, workspace: str | None) -> None:
-    """Warn if this checkout has work on the session's branch that the server lacks. In a terminal, raise Conflict.
-
-    Standard input is usually a note for the agent here, so it does not show whether a person has typed the command.
-    """
+    """Raise Conflict if this checkout has commits on the session's branch that the server lacks. Warn of edits."""
     from oah.cli.repositories.unpushed_work import find_unpushed_work
 
     checkout = find_checkout(Path.cwd())
@@ -182,9 +177,7 @@ def _check_hand_off(client: Client, repository: Spec, workspace: str | None) -> 
     if work.commits:
         commits = f"{work.commits} commit{'s' * (work.commits != 1)}"
         problem = f"your branch {work.branch} has {commits} that {work.remote} lacks, so the agent would not get them"
-        if sys.stderr.isatty() and leads_terminal() and not is_in_scripted_terminal():
-            raise Conflict(format_cell(problem), hint=format_cell(f"first run: {work.push_command}"))
-        print_warning(format_cell(f"{problem}; to send them, run: {work.push_command}"))
+        raise Conflict(format_cell(problem), hint=format_cell(f"first run: {work.push_command}"))
     if work.has_edits:
         print_warning(format_cell(f"the agent does not get your uncommitted changes in {checkout}"))
 
