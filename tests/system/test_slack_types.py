@@ -9,11 +9,12 @@ import pytest
 from oah.slack.manifest import build_manifest
 from tests.support.agents.real_agents import node, npm
 from tests.support.mocks.mock_slack import MockSlack
+from tests.support.samples import slack_messages
 from tests.support.samples.slack_posts import list_samples
 
 PACKAGES = ("@slack/types@3.4.0", "@slack/web-api@8.8.0", "typescript@5.9.3")
 IMPORTS = """
-import type { AppMentionEvent, KnownBlock } from "@slack/types";
+import type { AppMentionEvent, KnownBlock, MessageAttachment } from "@slack/types";
 import type { AppsManifestCreateArguments } from "@slack/web-api";
 """
 
@@ -36,6 +37,8 @@ def test_documents_have_slacks_types(tmp_path):
     done = compile_values(
         ('AppsManifestCreateArguments["manifest"]', build_manifest("oah")),
         ("AppMentionEvent[]", slack.events),
+        ("KnownBlock[]", slack_messages.BLOCKS),
+        ("MessageAttachment[]", slack_messages.ATTACHMENTS),
         *(("KnownBlock[]", each.blocks) for each in posts),
     )
     assert done.returncode == 0, done.stdout.decode()

@@ -53,6 +53,10 @@ class MockSlack:
         self.team = f"T{uuid.uuid4().hex[:8].upper()}"
         self.scopes = set(BOT_SCOPES)
         self.users, self.channels, self.files = {}, {}, {}
+        self.redirects = {}
+        """The address to which each of some paths leads."""
+        self.token_refusal = None
+        """The error with which every call of the bot token fails."""
         self.add_user(MEMBER)
         self.add_channel(CHANNEL)
         self.messages = defaultdict(list)
@@ -213,6 +217,8 @@ class MockSlack:
     def answer(self, method, token, fields):
         if token != (APP_TOKEN if method == "apps.connections.open" else BOT_TOKEN):
             raise Refused("invalid_auth")
+        if token == BOT_TOKEN and self.token_refusal:
+            raise Refused(self.token_refusal)
         if "channel" in fields and fields["channel"] not in self.channels:
             raise Refused("channel_not_found")
         with self._lock:
@@ -301,7 +307,9 @@ class _Handler(BaseHTTPRequestHandler):
         slack = self.server.slack
         slack.calls.append(self.path)
         content = slack.files.get(self.path.removeprefix("/files/"))
-        if content is None or self.headers.get("authorization") != f"Bearer {BOT_TOKEN}":
+        if self.path in slack.redirects:
+            self._respond(302, b"", {"location": slack.redirects[self.path]})
+        elif content is None or self.headers.get("authorization") != f"Bearer {BOT_TOKEN}":
             self._respond(200, b"<html>Sign in</html>", {"content-type": "text/html"})
         else:
             self._respond(200, content, {"content-type": "text/plain"})
