@@ -79,6 +79,7 @@ class PublishedSession:
         self._options = options or {}
         self._numbers = itertools.count(1)
         self._has_died = threading.Event()
+        self._has_lost_files = False
         for name, value in (secrets or {}).items():
             site.client.set_secret(name, value)
         site.agent.default = self._take_turn
@@ -122,6 +123,8 @@ class PublishedSession:
         self.disk = "second" if self.disk == "first" else "first"
 
     def lose_files(self):
+        """Lose the disk and the snapshots. The next run is held, and the user accepts the loss."""
+        self._has_lost_files = True
         self.move()
         shutil.rmtree(self.root / "blobs")
 
@@ -154,6 +157,10 @@ class PublishedSession:
         while True:
             if site.worker is None:
                 self._start_worker()
+            if self._has_lost_files:
+                self._has_lost_files = False
+                site.await_hold(self._run)
+                site.client.resume_session(self.id)
             eventually(lambda: self._has_died.is_set() or site.status(self._run) in ENDED, within=30, every=0.05)
             if not self._has_died.is_set():
                 return self._read_result(attempts)
