@@ -61,6 +61,15 @@ class ExecRecords:
         """Return the link that `add_file` creates."""
         return self._directory / f"{session_id}.{digest}"
 
+    def grant_users_view(self, session_id: str) -> None:
+        """Let a session without the user's keys see that user's temporary files and processes. Raises OSError."""
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        (self._directory / f"{session_id}.view").touch()
+
+    def has_users_view(self, session_id: str) -> bool:
+        """Return whether `grant_users_view` has recorded a session."""
+        return os.path.exists(self._directory / f"{session_id}.view")
+
     def mark_typed(self, run_id: str) -> None:
         """Record that a person has typed a run's command in a terminal. Raises OSError."""
         self._directory.mkdir(mode=0o700, exist_ok=True)

@@ -54,6 +54,15 @@ def test_pool_overrides_security_runtime_and_init_containers():
     assert pods["root"].items() >= extras.items()
 
 
+def test_pool_with_a_user_namespace_gets_an_unmasked_proc():
+    pods = worker_pods(pools={"default": {}, "private": {"userNamespace": True}})
+    found = {
+        name: (pod.get("hostUsers"), pod["containers"][0]["securityContext"].get("procMount"))
+        for name, pod in pods.items()
+    }
+    assert found == {"default": (None, None), "private": (False, "Unmasked")}
+
+
 @pytest.mark.parametrize("scaling", [{"by": "hpa", "minimum": 0}, {"by": "keda", "minimum": 11}])
 def test_impossible_minimum_is_refused(scaling):
     with pytest.raises(helm_python.HelmError, match=r"scaling\.minimum"):

@@ -8,6 +8,7 @@ import select
 import socket
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -82,7 +83,10 @@ def test_checkout_runs_no_command_and_receives_no_key(laptop):
         with subprocess.Popen(command, cwd=laptop.repository, env=env, **pipes) as up:
             try:
                 assert any("ready: " in line for line in up.stdout)
-                assert laptop.exec("--agent", "shell", "echo again").stdout == "again\n"
+                # Beside `oah up`, the session still has its user's temporary directory and process list.
+                with tempfile.NamedTemporaryFile(dir="/tmp") as file:
+                    script = f"test -e {file.name} -a -e /proc/{up.pid} && echo again"
+                    assert laptop.exec("--agent", "shell", script).stdout == "again\n"
                 assert attempt(laptop, "session", "list", OAH_API_KEY="oahk_dummy").returncode == 4
             finally:
                 up.terminate()

@@ -209,6 +209,8 @@ worker:
   image: {} # overrides parts of `image`, for example {repository: oah-agents}
   # Pass the Pod Security level `restricted`. Worker and agents then share uid 10001, and agentUid is ignored.
   restricted: false
+  # With seccomp.enabled, hide sessions' processes from each other. The pod gets a user namespace and an unmasked /proc.
+  userNamespace: false
   podSecurityContext: {} # merged over the defaults
   securityContext: {} # merged over the worker container's defaults
   runtimeClassName: "" # for example gvisor or kata

@@ -22,6 +22,7 @@ def probe_protection(settings: Settings, *, serves_own_sandbox: bool) -> Protect
         gap=None if gap is None else f"{gap[0]} (hint: {gap[1]})",
         allowed_hosts=sandbox is not None and sandbox.has_namespaces,
         agent_sandbox=can_nest_sandbox(mechanism, section.agent_uid, section.agent_gid) if serves_own_sandbox else None,
+        private_processes=sandbox is not None and sandbox.hides_processes,
         single_use=section.single_use,
     )
 

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence, Sized
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, ok, warn
 from oah.core.policy.isolation.protection import AGENT_SANDBOX_REMEDY
+from oah.errors import Forbidden
 
 if TYPE_CHECKING:
+    from oah.client import Client
     from oah.core import documents
 
 _NAMED_WORKERS = 3
@@ -28,6 +31,35 @@ def check_protection(workers: Sequence[documents.Worker]) -> Iterator[Finding]:
         if len(affected) > _NAMED_WORKERS:
             listed += f" and {len(affected) - _NAMED_WORKERS} more"
         yield replace(finding, message=f"{listed}: {finding.message}")
+
+
+def examine_process_lists(client: Client, workers: Sequence[documents.Worker]) -> Iterator[Finding]:
+    """Apply `check_process_lists` through the API. Only an admin key can read reservations."""
+    with suppress(Forbidden):
+        yield from check_process_lists(
+            workers, lambda pool: client.pool_reservation(pool)["workspaces"] or client.workspaces()
+        )
+
+
+def check_process_lists(
+    workers: Sequence[documents.Worker], list_workspaces: Callable[[str], Sized]
+) -> Iterator[Finding]:
+    """Warn about each pool in which one workspace's agents can see the command lines of another's.
+
+    `list_workspaces` returns the workspaces that may use a pool.
+    """
+    shared = (each for each in workers if _shows_processes(each.get("protection")))
+    for pool in sorted({each["pool"] for each in shared}):
+        if len(list_workspaces(pool)) > 1:
+            yield warn(
+                "processes",
+                f"in pool {pool}, agents can see the command lines of other workspaces, and any secret in them",
+                f"give each workspace a pool with `oah pool reserve {pool} WORKSPACE`, or use a single-use pool",
+            )
+
+
+def _shows_processes(protection: documents.WorkerProtection | None) -> bool:
+    return protection is not None and protection.get("private_processes") is False and not protection["single_use"]
 
 
 def _examine(protection: documents.WorkerProtection) -> Iterator[Finding]:

@@ -47,6 +47,7 @@ class WorkerProtection(TypedDict):
     gap: Annotated[str | None, "Why isolation is missing or incomplete, and how to fix that."]
     allowed_hosts: Annotated[bool, "Whether it can enforce a session's host list."]
     agent_sandbox: Annotated[bool | None, "Whether agent programs can start their own sandbox; null if untested."]
+    private_processes: Annotated[bool | None, "Whether each agent sees only its own processes; null if unknown."]
     single_use: Annotated[bool, "Whether it serves only one session."]
 
 

@@ -12,6 +12,10 @@
 {{- if or ($of.securityContext).seccompProfile ($of.podSecurityContext).seccompProfile }}
 {{- $_ := unset $security.container "seccompProfile" }}
 {{- end }}
+{{- if $of.userNamespace }}
+{{- /* The kernel lets a sandbox mount its own /proc only if no part of the container's is masked. */}}
+{{- $_ := set $security.container "procMount" "Unmasked" }}
+{{- end }}
 {{- $ownsBlobs := and $root.Values.sharedStorage.enabled (not $of.restricted) }}
 {{- /* Such a pod may lack a sandbox, so it must not mount the homes of other pools' sessions. */}}
 {{- $onlyBlobs := and $ownsBlobs $of.singleUse }}
@@ -19,6 +23,9 @@
 serviceAccountName: {{ include "oah.fullname" $root }}-worker
 terminationGracePeriodSeconds: {{ add $of.drainGraceSeconds 30 }}
 securityContext: {{ mergeOverwrite $security.pod (default dict $of.podSecurityContext) | toJson }}
+{{- if $of.userNamespace }}
+hostUsers: false
+{{- end }}
 {{- with $of.runtimeClassName }}
 runtimeClassName: {{ . | quote }}
 {{- end }}

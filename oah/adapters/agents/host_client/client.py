@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from oah.adapters.agents.host import libc
+from oah.adapters.agents.host.sandbox.process_list import reap_inits
 from oah.adapters.agents.host.tree import TAG_BLOCK, Scanner, Tree, kill_round, read_process
 from oah.adapters.agents.host_client import orphan_cleanup
 from oah.adapters.agents.host_client.connection import Connection, boottime
@@ -359,6 +360,9 @@ class PtyHostClient:
             if kill_round(trees, scanner):
                 time.sleep(pause)
                 pause = min(pause * 2, 0.1)
+            _reap_orphans(trees)
+        while not reap_inits() and time.monotonic() < end:  # An init ends only after the rest of its namespace.
+            time.sleep(0.01)
             _reap_orphans(trees)
         return [process for process in processes if process.tree.empty]
 

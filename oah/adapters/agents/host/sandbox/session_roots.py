@@ -133,6 +133,11 @@ class Pin:
         self._file = -1
 
 
+def temporary_storage(data: str, session_id: str) -> str:
+    """Return the directory that holds a session's /tmp and /var/tmp. It is never moved."""
+    return f"{data}/tmp/{session_id}"
+
+
 def root_path(data: str, session_id: str) -> str:
     """Return the path of a session's root."""
     return os.path.join(data, ROOTS, session_id)
