@@ -9,10 +9,10 @@ from unittest import mock
 import pytest
 from click.testing import CliRunner
 
-from oah.bootstrap.isolation.credential_files import list_credential_files
 from oah.bootstrap.isolation.sandbox import list_hidden_paths
 from oah.cli.main import oah
 from oah.settings import Settings
+from oah.settings.credential_files import list_credential_files
 from oah.settings.sources import env_name, setting_paths
 
 PUBLIC_FILES = {("kubernetes", "ca_file")}
