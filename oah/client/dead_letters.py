@@ -66,6 +66,7 @@ class DeadLetterCalls(ClientBase):
         code: str | None = None,
         since: datetime | None = None,
         dry_run: bool = False,
+        dry_run_id: str | None = None,
     ) -> documents.DeadLetterResult:
         """Send dead letters for processing again.
 
@@ -77,6 +78,7 @@ class DeadLetterCalls(ClientBase):
             code: Only include this error code.
             since: Only include failures since this time.
             dry_run: Preview the result without changing anything.
+            dry_run_id: Act only on the items that this dry run has listed. `unlisted` counts the other matches.
 
         Returns:
             `items` (each with `id`, `outcome`, `run_id` and `error`), `done`, `failed` and `more`. Large requests
@@ -84,6 +86,7 @@ class DeadLetterCalls(ClientBase):
         """
         filters = _build_filter(workspace, kind, session, code, since, None)
         body = {"ids": list(map(id_of, ids))} if ids is not None else {"filter": with_ids(filters, "session")}
+        body |= omit_none(dry_run_id=dry_run_id)
         return self._fetch(
             documents.DeadLetterResult, "POST", "/v1/dead-letters/redrive", body={**body, "dry_run": dry_run}, once=True
         )
@@ -100,6 +103,7 @@ class DeadLetterCalls(ClientBase):
         state: str | None = None,
         everything: bool = False,
         dry_run: bool = False,
+        dry_run_id: str | None = None,
     ) -> documents.DeadLetterResult:
         """Delete dead letters permanently.
 
@@ -113,6 +117,7 @@ class DeadLetterCalls(ClientBase):
             state: `dead` or `redriven`. Defaults to both.
             everything: Allow deletion without IDs or filters.
             dry_run: Preview the result without changing anything.
+            dry_run_id: Act only on the items that this dry run has listed. `unlisted` counts the other matches.
 
         Returns:
             The same fields as `redrive`.
@@ -126,6 +131,7 @@ class DeadLetterCalls(ClientBase):
         params: dict[str, Any] = {**filters, **omit_none(id=None if ids is None else list(map(id_of, ids)))}
         params |= {"all": "true"} if everything else {}
         params |= {"dry_run": "true"} if dry_run else {}
+        params |= omit_none(dry_run_id=dry_run_id)
         return self._fetch(documents.DeadLetterResult, "DELETE", "/v1/dead-letters", params=params, once=True)
 
 

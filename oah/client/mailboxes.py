@@ -116,21 +116,22 @@ class MailboxCalls(ClientBase):
         """
         return self._fetch(documents.Mailbox, "GET", _mailbox_path(address), params=omit_none(workspace=workspace))
 
-    def delete_mailbox(self, address: Ref, *, workspace: Ref | None = None) -> bool:
+    def delete_mailbox(self, address: Ref, *, workspace: Ref | None = None, sent_until: str | None = None) -> bool:
         """Delete a mailbox and its messages.
 
         Args:
             address: Address of the mailbox.
             workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            sent_until: Delete no message that was sent later. Pass the `counted_at` of `mailbox`.
 
         Returns:
             True once the mailbox is deleted.
 
         Raises:
             NotFound: If the mailbox does not exist.
-            Conflict: If it is a session mailbox.
+            Conflict: If it is a session mailbox, or `mailbox_changed` if a message was sent after `sent_until`.
         """
-        params = omit_none(workspace=workspace)
+        params = omit_none(workspace=workspace, sent_until=sent_until)
         return bool(self._request("DELETE", _mailbox_path(address), params=params)["deleted"])
 
     # Messages
@@ -250,17 +251,19 @@ class MailboxCalls(ClientBase):
         path = f"{_mailbox_path(address)}/messages/{int(seq)}"
         return bool(self._request("DELETE", path, params=omit_none(workspace=workspace))["deleted"])
 
-    def purge_mailbox(self, address: Ref, *, workspace: Ref | None = None) -> int:
+    def purge_mailbox(self, address: Ref, *, workspace: Ref | None = None, sent_until: str | None = None) -> int:
         """Delete all messages but keep the mailbox.
 
         Args:
             address: Address of the mailbox.
             workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
+            sent_until: Delete no message that was sent later. Pass the `counted_at` of `mailbox`.
 
         Returns:
             The number of messages deleted.
         """
-        response = self._request("DELETE", f"{_mailbox_path(address)}/messages", params=omit_none(workspace=workspace))
+        params = omit_none(workspace=workspace, sent_until=sent_until)
+        response = self._request("DELETE", f"{_mailbox_path(address)}/messages", params=params)
         return int(response["deleted"])
 
     # Subscriptions and queue groups

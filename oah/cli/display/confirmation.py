@@ -9,6 +9,8 @@ from contextlib import suppress
 
 import click
 
+from oah.cli.errors import print_warning
+
 
 def discard_typed_input(descriptor: int) -> None:
     """Discard a terminal's unread input, including an unfinished line. Pipes and files are left alone."""
@@ -32,3 +34,9 @@ def confirm(question: str, *, abort: bool = False) -> bool:
     if abort and not agreed:
         raise click.Abort
     return agreed
+
+
+def warn_of_unlisted(count: int, noun: str) -> None:
+    """Say how many items a confirmed action has left alone, because they started to match after its question."""
+    if count:
+        print_warning(f"{count} more {noun}(s) match now, and were left alone; repeat the command to include them")

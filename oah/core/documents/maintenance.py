@@ -58,6 +58,7 @@ class RequeueEntry(TypedDict):
     session_id: Annotated[str | None, "ID of the session, if the run exists."]
     status: Annotated[RunStatus | None, "Status after the request."]
     position: Annotated[int | None, "New position in the session."]
+    attempt: Annotated[int | None, "Number of the run's last attempt."]
     files: NotRequired[Annotated[str, "Description of the files from which the run starts, in a preview of one run."]]
 
 
@@ -82,6 +83,8 @@ class RequeueResult(TypedDict):
     items: NotRequired[Annotated[list[RequeueEntry], "Outcome for each given ID."]]
     sample: NotRequired[Annotated[list[Run], "Some matches of a previewed filter."]]
     causes: NotRequired[Annotated[list[RequeueCause], "All matches of a previewed filter, the largest group first."]]
+    dry_run_id: NotRequired[Annotated[str, "In a dry run, the ID with which a request confirms it."]]
+    unlisted: NotRequired[Annotated[int, "Matches that were left alone, because the confirmed dry run lacks them."]]
 
 
 class DeadLetter(TypedDict):
@@ -130,6 +133,8 @@ class DeadLetterResult(TypedDict):
     items: Annotated[list[DeadLetterEntry], "Outcome for each dead letter."]
     job: Annotated[JobSummary | None, "Job to poll, for a large request."]
     more: Annotated[bool, "Whether further dead letters match."]
+    dry_run_id: NotRequired[Annotated[str, "In a dry run, the ID with which a request confirms it."]]
+    unlisted: NotRequired[Annotated[int, "Matches that were left alone, because the confirmed dry run lacks them."]]
 
 
 class AuditRecord(TypedDict):

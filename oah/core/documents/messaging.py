@@ -21,6 +21,7 @@ class Mailbox(TypedDict):
     max_messages: Annotated[int, "Capacity in messages."]
     messages: Annotated[int, "Most recently recorded message count."]
     last_seq: Annotated[int, "Highest sequence number so far."]
+    counted_at: NotRequired[Annotated[Timestamp, "When one mailbox was read. A purge or deletion can stop there."]]
 
 
 class CreatedMailbox(Mailbox):

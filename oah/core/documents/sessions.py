@@ -198,7 +198,8 @@ class Erasure(TypedDict):
     id: Annotated[str | None, "Erasure ID, or null for a dry run."]
     workspace_id: Annotated[str, "ID of the workspace."]
     state: Annotated[
-        Literal["planned", "erasing", "erased"], "`erased` once the database and the blob store are clean."
+        Literal["planned", "erasing", "erased", "partial"],
+        "`erased` once the database and the blob store are clean, or `partial` if `unlisted` sessions remain.",
     ]
     session_ids: Annotated[list[str], "The selected sessions, and those that their agents have created."]
     run_count: Annotated[int, "Number of their runs."]
@@ -206,6 +207,8 @@ class Erasure(TypedDict):
     schedules: Annotated[list[str], "Names of the schedules that are deleted too. Only `POST /v1/erasures` lists them."]
     kept_forks: Annotated[list[str], "The forks that keep a copy of the conversation. Erase them separately."]
     kept_sessions: Annotated[list[str], "The conversation's other sessions, which an erasure by ID leaves."]
+    dry_run_id: NotRequired[Annotated[str, "In a dry run, the ID with which a request confirms it."]]
+    unlisted: NotRequired[Annotated[int, "Matches that were left alone, because the confirmed dry run lacks them."]]
     hint: Annotated[str | None, "The command that erases `kept_sessions`, while any of them exists."]
     warning: Annotated[str | None, "Where the database may still keep a copy of deleted rows, and the remedy."]
     created_by: Annotated[str | None, "Actor that started the erasure."]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from sqlalchemy import BigInteger, Connection, FromClause, Text, exists, func, literal, or_, select, true, update
@@ -29,7 +29,7 @@ from oah.adapters.sql.messaging.rows import (
     mailbox_not_found_error,
     read_database_time,
 )
-from oah.adapters.sql.schema.messaging import mailboxes
+from oah.adapters.sql.schema.messaging import mailboxes, messages
 from oah.adapters.sql.schema.runs import workspaces
 from oah.core.model.ids import MailboxId, WorkspaceId
 from oah.core.model.messaging.mailbox import Mailbox
@@ -163,7 +163,7 @@ class MailboxRepository(Repository):
         items = items[:limit]
         return Page(tuple(items), f"{items[-1].workspace_id}/{items[-1].address}" if more else None)
 
-    def delete_mailbox(self, workspace_id: WorkspaceId, address: str) -> bool:
+    def delete_mailbox(self, workspace_id: WorkspaceId, address: str, *, sent_until: datetime | None = None) -> bool:
         # The address is free at once. The sweep removes the rows later.
         if "\0" in address:
             return False
@@ -179,6 +179,8 @@ class MailboxRepository(Repository):
                 raise Conflict(
                     f"{address} belongs to a session and cannot be deleted separately", code="session_mailbox"
                 )
+            if sent_until is not None:
+                _require_unchanged(connection, mailbox_from_row(row), sent_until)
             adjust_mailbox_count(transaction, workspace_id, -_tombstone(connection, mailbox_from_row(row)))
         return True
 
@@ -235,3 +237,14 @@ def _tombstone(connection: Connection, mailbox: Mailbox) -> int:
         )
     )
     return uncount_mailbox(connection, mailbox.id)
+
+
+def _require_unchanged(connection: Connection, mailbox: Mailbox, since: datetime) -> None:
+    newer = select(func.count()).where(messages.c.mailbox_id == mailbox.id, messages.c.sent_at > since)
+    count = connection.execute(newer).scalar_one()
+    if count or mailbox.created_at > since:
+        raise Conflict(
+            f"{mailbox.address} has changed since it was counted ({count} new messages), so it was not deleted",
+            code="mailbox_changed",
+            hint="repeat the request to include them",
+        )

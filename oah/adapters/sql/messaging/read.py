@@ -147,17 +147,20 @@ class MessageReadRepository(Repository):
                 return withdraw_for_agent(transaction, mailbox.session_id, row.id)
             return delete_message_rows(connection, mailbox_id, [row.id], [seq]) > 0
 
-    def purge_messages(self, mailbox_id: MailboxId) -> int:
+    def purge_messages(self, mailbox_id: MailboxId, *, sent_until: datetime | None = None) -> int:
         # Expired messages are deleted too, but not counted.
         with self._transaction() as transaction:
             connection = transaction.connection
             self._database.prefer_index_scans(connection)
             lock_standalone_mailbox(connection, mailbox_id)
             in_mailbox = messages.c.mailbox_id == mailbox_id
-            count = connection.execute(select(func.count()).where(in_mailbox, MESSAGE_UNEXPIRED)).scalar_one()
-            connection.execute(messages.delete().where(in_mailbox))
-            connection.execute(group_leases.delete().where(group_leases.c.mailbox_id == mailbox_id))
-            connection.execute(mailboxes.update().where(mailboxes.c.id == mailbox_id).values(messages=0))
+            chosen = in_mailbox if sent_until is None else in_mailbox & (messages.c.sent_at <= sent_until)
+            count = connection.execute(select(func.count()).where(chosen, MESSAGE_UNEXPIRED)).scalar_one()
+            connection.execute(messages.delete().where(chosen))
+            is_left = group_leases.c.seq.in_(select(messages.c.seq).where(in_mailbox, messages.c.seq.is_not(None)))
+            connection.execute(group_leases.delete().where(group_leases.c.mailbox_id == mailbox_id, ~is_left))
+            left = select(func.count()).where(in_mailbox, messages.c.settled_at.is_(None)).scalar_subquery()
+            connection.execute(mailboxes.update().where(mailboxes.c.id == mailbox_id).values(messages=left))
         return int(count)
 
 

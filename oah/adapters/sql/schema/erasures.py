@@ -21,6 +21,7 @@ erasures = Table(
     # No other process continues the erasure before this time.
     Column("claimed_until", Timestamp),
     Column("warning", Text),
+    Column("unlisted", Integer),
     Index("ix_erasures_finished_at", "finished_at"),
 )
 

@@ -103,6 +103,25 @@ job_items = Table(
     PrimaryKeyConstraint("job_id", "number"),
 )
 
+dry_runs = Table(
+    "dry_runs",
+    metadata,
+    Column("id", Text, primary_key=True),
+    Column("action", Text, nullable=False),
+    Column("workspace_id", Text),
+    Column("created_at", Timestamp, nullable=False),
+    Index("ix_dry_runs_created_at", "created_at"),
+)
+
+dry_run_items = Table(
+    "dry_run_items",
+    metadata,
+    Column("dry_run_id", Text, ForeignKey("dry_runs.id", ondelete="CASCADE"), primary_key=True),
+    Column("subject", Text, primary_key=True),
+    # A run's queue position. A requeue changes it, so an equal position means the same ending.
+    Column("position", BigInteger),
+)
+
 webhooks = Table(
     "webhooks",
     metadata,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from oah.cli.display.confirmation import confirm
+from oah.cli.display.confirmation import confirm, warn_of_unlisted
 from oah.cli.display.output import (
     Column,
     emit_json,
@@ -133,7 +133,7 @@ def redrive(
     selection = _build_selection(letters, options, everything=everything)
     client = connection.client
     if not (letters or dry_run or yes):
-        _confirm("redrive", client.redrive(**selection, dry_run=True))
+        selection["dry_run_id"] = _confirm("redrive", client.redrive(**selection, dry_run=True))
     ctx.exit(_report(client.redrive(**selection, dry_run=dry_run), as_json=as_json))
 
 
@@ -176,7 +176,7 @@ def purge(
         selection |= {"everything": True} | ({} if state == "all" else {"state": state})
     client = connection.client
     if not (dry_run or yes):
-        _confirm("purge", client.purge(**selection, dry_run=True))
+        selection["dry_run_id"] = _confirm("purge", client.purge(**selection, dry_run=True))
     ctx.exit(_report(client.purge(**selection, dry_run=dry_run), as_json=as_json))
 
 
@@ -189,14 +189,15 @@ def _build_selection(letters: Sequence[str], options: dict[str, Any], *, everyth
     return {"ids": list(letters) or None, **selection}
 
 
-def _confirm(verb: str, preview: documents.DeadLetterResult) -> None:
-    """Ask for confirmation on stderr, leaving out items that would be refused."""
+def _confirm(verb: str, preview: documents.DeadLetterResult) -> str | None:
+    """Ask for confirmation on stderr, leaving out items that would be refused. Return the dry run's ID."""
     affected = [item for item in preview["items"] if item["error"] is None]
     for item in affected[:_MAX_PREVIEW_ITEMS]:
         click.echo(f"{verb} {format_cell(item['id'])} ({format_cell(item['kind'])})", err=True)
     if len(affected) > _MAX_PREVIEW_ITEMS:
         click.echo(f"… and {len(affected) - _MAX_PREVIEW_ITEMS} more", err=True)
     confirm(f"{verb} {len(affected)} dead letter(s)?", abort=True)
+    return preview.get("dry_run_id")
 
 
 def _report(done: documents.DeadLetterResult, *, as_json: bool) -> Exit:
@@ -204,6 +205,7 @@ def _report(done: documents.DeadLetterResult, *, as_json: bool) -> Exit:
         emit_json(done)
     else:
         _print_results(done)
+    warn_of_unlisted(done.get("unlisted", 0), "dead letter")
     refused = [item["error"]["code"] for item in done["items"] if item["error"] is not None]
     if not refused:
         return Exit.DONE

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from oah.cli.display.confirmation import confirm
+from oah.cli.display.confirmation import confirm, warn_of_unlisted
 from oah.cli.display.output import (
     Column,
     emit_json,
@@ -347,8 +347,9 @@ def delete(
         deleted = client.delete_message(address, seq, **scope)
     else:
         if not yes:
-            count = client.mailbox(address, **scope)["messages"]
-            confirm(f"delete {address} and its {count} message(s)?", abort=True)
+            shown = client.mailbox(address, **scope)
+            confirm(f"delete {address} and its {shown['messages']} message(s)?", abort=True)
+            scope["sent_until"] = shown.get("counted_at")
         deleted = client.delete_mailbox(address, **scope)
     subject = address if seq is None else f"{address} {seq}"
     _print_result({"deleted": deleted}, f"{subject} {'deleted' if deleted else 'does not exist'}", as_json=as_json)
@@ -365,10 +366,13 @@ def delete(
 def purge(connection: Connection, /, address: str, *, yes: bool, workspace: str | None, as_json: bool) -> None:
     """Delete all messages but keep the mailbox."""
     client, scope = connection.client, omit_unset(workspace=workspace)
-    if not yes:
-        count = client.mailbox(address, **scope)["messages"]
-        confirm(f"delete {count} message(s) of {address}?", abort=True)
-    deleted = client.purge_mailbox(address, **scope)
+    if yes:
+        deleted = client.purge_mailbox(address, **scope)
+    else:
+        shown = client.mailbox(address, **scope)
+        confirm(f"delete {shown['messages']} message(s) of {address}?", abort=True)
+        deleted = client.purge_mailbox(address, sent_until=shown.get("counted_at"), **scope)
+        warn_of_unlisted(client.mailbox(address, **scope)["messages"], "message")
     _print_result({"deleted": deleted}, f"{deleted} message(s) deleted", as_json=as_json)
 
 

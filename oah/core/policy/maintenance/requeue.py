@@ -52,3 +52,10 @@ def describe_original_files(predecessor: RunId | None) -> str:
 
 def _count_requeues(run: Run) -> int:
     return int((run.recovery or {}).get("manual_requeue_count", 0))
+
+
+def require_attempt(run: Run, attempt: int | None) -> None:
+    """Raise Conflict `run_changed` if the caller has named the attempt that it saw, and the run has had another."""
+    if attempt not in (None, run.attempt):
+        message = f"the last attempt of run {run.id} is number {run.attempt}, not {attempt}, so it was not requeued"
+        raise Conflict(message, code="run_changed", hint="check its latest result first")

@@ -11,20 +11,23 @@ const OUTCOMES = {
   removed: "Cancelled",
   signalled: "Stopping",
   too_late: "Skipped: already finished",
-  skipped: "Skipped: no longer matches",
+  skipped: "Skipped: changed since the preview",
   invalid_status: "Skipped: not finished",
   session_closed: "Skipped: session is closed",
 };
 
 const idsOf = (rows) => rows.map((row) => row.id);
 
-async function cancelAll(runs, only_if) {
-  const { items } = await post("runs/cancel", { run_ids: idsOf(runs), only_if });
+async function cancelAll(preview, only_if) {
+  const planned = preview.items.filter(({ outcome }) => outcome === "cancelled");
+  const { items } = await post("runs/cancel", { run_ids: idsOf(planned), only_if });
   const results = new Map(items.map(({ id, result }) => [id, result]));
-  return { items: runs.map(({ id }) => ({ id, outcome: results.get(id) ?? "not_found" })) };
+  const resolve = ({ id, outcome }) => (outcome === "cancelled" ? (results.get(id) ?? "not_found") : outcome);
+  return { items: preview.items.map((item) => ({ id: item.id, outcome: resolve(item) })) };
 }
 
 // `preview` and `apply` resolve to `{items: [{id, outcome, error}]}`. `apply` may return `{job}` instead.
+// It gets the preview that was shown, and acts on nothing else.
 export const CANCEL = {
   verb: "Cancel",
   noun: "run",
@@ -33,13 +36,13 @@ export const CANCEL = {
   preview: (runs) => ({
     items: runs.map((run) => ({ id: run.id, outcome: isFinished(run) ? "too_late" : "cancelled" })),
   }),
-  apply: (runs) => cancelAll(runs),
+  apply: ({ preview }) => cancelAll(preview),
 };
 
 /** Cancel the selected runs of a list, except those that have left its `status` filter since. */
 export const cancelListed = ({ status }) => ({
   ...CANCEL,
-  apply: (runs) => cancelAll(runs, status ? { status: status.split(",") } : undefined),
+  apply: ({ preview }) => cancelAll(preview, status ? { status: status.split(",") } : undefined),
 });
 
 export const REQUEUE = {
@@ -49,30 +52,27 @@ export const REQUEUE = {
   note: "Each run starts again at the end of its session's queue, on files that may include part of its earlier work.",
   asksReason: true,
   preview: (runs) => post("runs/requeue", { run_ids: idsOf(runs), dry_run: true }),
-  async apply(runs, reason, start) {
-    if (!start || start === "repeat") return post("runs/requeue", { run_ids: idsOf(runs), reason });
-    const run = await post(`runs/${runs[0].id}/requeue`, { reason, start });
+  async apply({ preview: { items, dry_run_id }, reason, start, only_if }) {
+    if (!start || start === "repeat") return post("runs/requeue", { run_ids: idsOf(items), dry_run_id, reason, only_if });
+    const run = await post(`runs/${items[0].id}/requeue`, { reason, start, attempt: items[0].attempt });
     return { items: [{ ...run, outcome: "requeued" }] };
   },
 };
 
-/** Requeue the selected runs of a list, except those whose status has changed or that have left `filter` since. */
-export const requeueListed = (filter = {}) => ({
+/** Requeue the selected runs of a list, except those that have left `filter` since. */
+export const requeueListed = (filter) => ({
   ...REQUEUE,
-  apply(runs, reason, start) {
-    if (start && start !== "repeat") return REQUEUE.apply(runs, reason, start);
-    const status = [...new Set(runs.filter(isFinished).map((run) => run.status))];
-    return post("runs/requeue", { run_ids: idsOf(runs), reason, only_if: { ...filter, status } });
-  },
+  apply: (request) => REQUEUE.apply({ ...request, only_if: filter }),
 });
 
 export const requeueMatching = (filter) => ({
   ...REQUEUE,
   async preview() {
-    const { total, sample } = await post("runs/requeue", { filter, dry_run: true });
-    return { total, items: sample.map(({ id, input }) => ({ id, input, outcome: "requeued" })) };
+    const { causes, sample, dry_run_id } = await post("runs/requeue", { filter, dry_run: true });
+    const total = causes.reduce((sum, { runs, closed }) => sum + runs - closed, 0);
+    return { total, dry_run_id, items: sample.map(({ id, input }) => ({ id, input, outcome: "requeued" })) };
   },
-  apply: (_, reason) => post("runs/requeue", { filter, reason }),
+  apply: ({ preview: { dry_run_id }, reason }) => post("runs/requeue", { filter, dry_run_id, reason }),
 });
 
 export const REDRIVE = {
@@ -81,7 +81,7 @@ export const REDRIVE = {
   success: "redriven",
   note: "Runs are requeued and messages are sent again.",
   preview: (letters) => post("dead-letters/redrive", { ids: idsOf(letters), dry_run: true }),
-  apply: (letters) => post("dead-letters/redrive", { ids: idsOf(letters) }),
+  apply: ({ preview: { items, dry_run_id } }) => post("dead-letters/redrive", { ids: idsOf(items), dry_run_id }),
 };
 
 function Outcomes({ items, rows = [], planned }) {
@@ -126,14 +126,16 @@ function BatchDialog({ operation, rows, onDone }) {
   const { verb, noun, success } = operation;
   const preview = useResource("preview", () => operation.preview(rows), 0);
   const action = useAction(async ({ reason, start }) => {
-    const result = await operation.apply(rows, reason || null, start);
+    const result = await operation.apply({ preview: preview.data, reason: reason || null, start });
     onDone?.();
     return result;
   });
   if (action.result) {
-    const { job, items } = action.result;
+    const { job, items, unlisted } = action.result;
     return html`<${Dialog} title="${verb} results">
       ${job ? html`<${JobProgress} id=${job.id} />` : html`<${Outcomes} items=${items} rows=${rows} />`}
+      ${unlisted > 0 &&
+      html`<p>Since the preview, ${count(unlisted, `more ${noun}`)} started to match. Choose ${verb} again to include them.</p>`}
       ${items?.[0]?.files &&
       html`<p><a href="#/runs/${items[0].id}">The run</a> starts from ${items[0].files}.</p>`}
     <//>`;

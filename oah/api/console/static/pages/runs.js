@@ -1,6 +1,6 @@
 // The list of runs, with filters and batch actions.
 import { Card, PageHeader } from "../components/basics.js";
-import { BatchButton, cancelListed, requeueListed } from "../components/batch.js";
+import { BatchButton, cancelListed, REQUEUE } from "../components/batch.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import {
   Filters,
@@ -58,7 +58,7 @@ export function Runs({ query }) {
         html`<span class="muted" role="status">${selection.rows.length} selected, updates paused</span>`
       }
       ${can("run") && html`<${BatchButton} operation=${cancelListed(query)} selection=${selection} />`}
-      ${can("operate") && html`<${BatchButton} operation=${requeueListed()} selection=${selection} />`}
+      ${can("operate") && html`<${BatchButton} operation=${REQUEUE} selection=${selection} />`}
     <//>
     <${Card}>
       <${Filters} fields=${fields} />
