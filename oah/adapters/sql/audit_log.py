@@ -8,12 +8,11 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, false, insert, select
 
-from oah.adapters.sql.columns import now
+from oah.adapters.sql.columns import is_worker, now
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import MAX_PAGE_SIZE
 from oah.adapters.sql.db.rows import decode_description
 from oah.adapters.sql.db.transaction import Repository
-from oah.adapters.sql.runs.list_filters import is_worker
 from oah.adapters.sql.schema.maintenance import audit
 from oah.core.model.ids import WorkspaceId
 from oah.errors import InvalidRequest
