@@ -50,14 +50,19 @@ def delivered(fleet: Fleet, webhook: str, count: int, *, within: float = 60) -> 
 
 def test_webhook_delivery_survives_process_kills(start_fleet: Callable[..., Fleet], receiver: Receiver) -> None:
     fleet = start_fleet(workers=1, env=SETTINGS)
-    made = fleet.client.create_webhook(receiver.url, timeout=5)
+    made = fleet.client.create_webhook(receiver.url, timeout=20)
     webhook, secret = made["id"], made["secret"]
     session = fleet.client.create_session("noop")["id"]
 
-    receiver.answers = [receiver.silence, status(500), status(204)]
+    sender = performer(fleet)
+
+    def kill_sender(handler):
+        os.kill(sender, signal.SIGKILL)
+        receiver.silence(handler)
+
+    receiver.answers = [kill_sender, status(500), status(204)]
     first = fleet.client.submit(session, "one")["id"]
-    eventually(lambda: receiver.got, within=30, description="the first try is on its way")
-    os.kill(performer(fleet), signal.SIGKILL)
+    eventually(lambda: not processes.alive(sender), within=60, description="the first try to kill its sender")
     fleet.kill(API)
     fleet.restart(API)
     fleet.wait_ready()
@@ -67,7 +72,9 @@ def test_webhook_delivery_survives_process_kills(start_fleet: Callable[..., Flee
     assert len({(got.id, got.body) for got in receiver.got}) == 1
     assert receiver.got[-1].verified(secret)["run"]["id"] == first
 
+    sender = performer(fleet)
     fleet.kill(CONTROLLER)
+    eventually(lambda: not processes.alive(sender), within=60, description="the job process to end with its controller")
     runs = {first, *(fleet.client.submit(session, f"further {number}")["id"] for number in range(5))}
     for run in runs:
         assert fleet.client.wait(run, timeout=30)["status"] == "completed"

@@ -1,10 +1,13 @@
 """Search a deployment's database, Redis and files for a marker, also where it is encoded or compressed."""
 
 import base64
+import os
 import re
 import subprocess
 import zlib
 from contextlib import suppress
+from itertools import chain
+from pathlib import Path
 
 import oah.adapters.sql.store  # noqa: F401 - declares all tables
 from oah.adapters.homes.snapshots.store import zstd
@@ -43,10 +46,10 @@ def read_redis(call):
 
 
 def read_files(root):
-    """Return each path below a directory with its name and content."""
+    """Return each path below a directory with its name and content. Workers may delete any of them meanwhile."""
     contents = {}
-    for path in root.rglob("*"):
-        with suppress(FileNotFoundError):
+    for path in (Path(parent, name) for parent, *entries in os.walk(root) for name in chain(*entries)):
+        with suppress(FileNotFoundError, NotADirectoryError):
             contents[str(path.relative_to(root))] = bytes(path) + (_read_file(path) if path.is_file() else b"")
     return contents
 
