@@ -11,6 +11,7 @@ from oah.adapters.agents.profiles import load_profiles
 from oah.bootstrap.messaging.bus_url import resolve_bus_url
 from oah.bootstrap.resources import (
     ProcessResources,
+    build_submit_limits,
     load_admission_rules,
     open_resources,
     require_redis_server,
@@ -26,7 +27,6 @@ from oah.core.policy.access import admission
 from oah.core.policy.maintenance.retention import RetentionKind, plan_pruning
 from oah.core.policy.messaging.bus import Signer
 from oah.errors import InvalidRequest
-from oah.ports.store.types import SubmitLimits
 from oah.runtime.group import ComponentGroup
 from oah.runtime.loop import Loop
 from oah.runtime.probe import ProbeServer
@@ -104,7 +104,6 @@ def _build_relay_service(resources: ProcessResources, signer: Callable[[], Signe
 
 
 def _build_runtime(resources: ProcessResources, signer: Callable[[], Signer]) -> AgentRuntime:
-    limits = resources.settings.limits
     return AgentRuntime(
         store=resources.store,
         inbox=resources.store.bus.inbox(AGENTS),
@@ -114,7 +113,7 @@ def _build_runtime(resources: ProcessResources, signer: Callable[[], Signer]) ->
         signer=signer,
         epoch=resources.epoch_or_none,
         rules=load_admission_rules(resources.settings, resources.telemetry),
-        limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
+        limits=build_submit_limits(resources.settings),
         pool=admission.validate_name(resources.settings.bus.pool or resources.settings.worker.pool, field_name="pool"),
     )
 

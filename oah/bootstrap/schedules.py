@@ -5,10 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 
 from oah.adapters.cron.times import CronSimTimes
-from oah.bootstrap.resources import ProcessResources, load_admission_rules
+from oah.bootstrap.resources import ProcessResources, build_submit_limits, load_admission_rules
 from oah.controller.config import ControllerConfig
 from oah.core.policy.runs import schedules
-from oah.ports.store.protocol import SubmitLimits
 from oah.runtime.duties import Duty, DutyThread
 from oah.services.changes.firings import build_firings
 from oah.services.changes.submitter import ChangeSubmitter
@@ -21,7 +20,6 @@ _CORRECT_EVERY = timedelta(seconds=30)
 
 def build_scheduler(resources: ProcessResources) -> CronScheduler:
     """Build the leader task that fires due schedules."""
-    limits = resources.settings.limits
     submitter = ChangeSubmitter(
         store=resources.store,
         broker=resources.broker,
@@ -30,7 +28,7 @@ def build_scheduler(resources: ProcessResources) -> CronScheduler:
         telemetry=resources.telemetry,
         epoch=resources.epoch_or_none,
         rules=load_admission_rules(resources.settings, resources.telemetry),
-        limits=SubmitLimits(limits.queued_per_session, limits.queued_per_workspace),
+        limits=build_submit_limits(resources.settings),
     )
     service = ScheduleService(
         store=resources.store,

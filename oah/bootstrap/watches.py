@@ -9,9 +9,8 @@ from typing import TYPE_CHECKING
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.project_factory import HttpProjects
 from oah.adapters.system.cipher import sign_rs256
-from oah.bootstrap.resources import ProcessResources, load_admission_rules
+from oah.bootstrap.resources import ProcessResources, build_submit_limits, load_admission_rules
 from oah.controller.config import ControllerConfig
-from oah.ports.store.protocol import SubmitLimits
 from oah.runtime.duties import Duty, DutyThread, Progress
 from oah.services.monitoring.wait_reasons import read_dispatch_state
 from oah.services.watches.access import ForgeAccess
@@ -68,7 +67,7 @@ def _build_reconciler(
         ids=resources.ids,
         epoch=resources.epoch_or_none,
         rules=load_admission_rules(settings, resources.telemetry),
-        limits=SubmitLimits(settings.limits.queued_per_session, settings.limits.queued_per_workspace),
+        limits=build_submit_limits(settings),
         reader=SessionReader(store=store, dispatch_state=lambda: read_dispatch_state(resources.broker)),
     )
     return ThreadReconciler(

@@ -99,11 +99,13 @@ class ScheduleCalls(ClientBase):
         Args:
             schedule: ID or name of the schedule.
             **changes: Any of `name`, `cron`, `timezone`, `overlap`, `session_id`, `session`, `change`, `run` and
-                `paused`. `input` changes the prompt alone.
+                `paused`. `input` changes the prompt alone. `session` can be a `KeyedSession`.
 
         Returns:
             The updated schedule.
         """
+        if isinstance(session := changes.get("session"), KeyedSession):
+            changes["session"] = {name: value for name, value in session.fields.items() if name != "workspace"}
         return self._fetch(documents.Schedule, "PATCH", _schedule_path(schedule), body=changes)
 
     def delete_schedule(self, schedule: Ref) -> documents.Schedule:

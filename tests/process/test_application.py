@@ -154,3 +154,24 @@ def test_tutorial_passes_its_own_test(tmp_path):
         [sys.executable, "-m", "pytest", "--disable-plugin-autoload"], cwd=tmp_path, capture_output=True, text=True
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_tutorial_sends_the_messages_behind_a_rejected_one_again(fleet, tmp_path, monkeypatch):
+    monkeypatch.setenv("OAH_API_URL", fleet.url)
+    monkeypatch.setenv("OAH_API_KEY", fleet.key)
+    write_tutorial_files(tmp_path)
+    app = {"__file__": str(tmp_path / "app.py")}
+    exec(compile((tmp_path / "app.py").read_text(), "app.py", "exec", dont_inherit=True), app)
+    app["REJECTED"] = ("agent_failed",)
+
+    async def converse():
+        texts = ("Hello.", "[[fail rejected]]", "[[fail behind it]]")
+        runs = [await app["submit"](app["conversation"](8), text, f"m{n}") for n, text in enumerate(texts)]
+        await app["oah"].wait(runs[-1], timeout=120)
+        again = (await app["read_reply"](runs[-1]))["again"]
+        await app["oah"].wait(again, timeout=120)
+        return again, await app["read_reply"](again)
+
+    again, reply = asyncio.run(converse())
+    assert (fleet.client.run(again)["input"], reply["status"]) == ("[[fail behind it]]", "failed")
+    assert len(fleet.client.runs(key="ticket-8")) == 4

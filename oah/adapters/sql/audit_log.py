@@ -8,6 +8,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, false, insert, select
 
+from oah.adapters.sql.actor_filter import match_actor
 from oah.adapters.sql.columns import is_worker, now
 from oah.adapters.sql.db.decoding import row_decoder
 from oah.adapters.sql.db.pagination import MAX_PAGE_SIZE
@@ -47,12 +48,13 @@ class AuditRepository(Repository):
         if where.limit < 1:
             raise InvalidRequest("limit must be at least 1")
         limit = min(where.limit, MAX_PAGE_SIZE)
-        statement = select(audit).where(*_list_conditions(where))
+        statement = select(audit)
         if where.cursor is not None:
             if not (where.cursor.isascii() and where.cursor.isdigit() and len(where.cursor) < 19):
                 raise InvalidRequest("invalid pagination cursor", hint="use next_cursor from the previous page")
             statement = statement.where(audit.c.id < int(where.cursor))
         with self._database.read() as connection:
+            statement = statement.where(*_list_conditions(connection, where))
             rows = connection.execute(statement.order_by(audit.c.id.desc()).limit(limit + 1)).all()
         return Page(tuple(map(_entry_from_row, rows[:limit])), str(rows[limit - 1].id) if len(rows) > limit else None)
 
@@ -75,10 +77,11 @@ def _entry_from_row(row: Any) -> AuditRow:
     )
 
 
-def _list_conditions(where: AuditFilter) -> Iterator[ColumnElement[bool]]:
-    for column, value in ((audit.c.workspace_id, where.workspace_id), (audit.c.actor, where.actor)):
-        if value is not None:
-            yield column == value
+def _list_conditions(connection: Connection, where: AuditFilter) -> Iterator[ColumnElement[bool]]:
+    if where.workspace_id is not None:
+        yield audit.c.workspace_id == where.workspace_id
+    if where.actor is not None:
+        yield match_actor(connection, audit.c.actor, where.actor)
     if where.subject is not None:
         yield _match_subject(where.subject)
     if where.action is not None:

@@ -13,6 +13,8 @@ from sqlalchemy import Connection, Select, select
 
 HAS_FILE_WARNINGS = """CAST(home AS TEXT) LIKE '%"warnings":%'"""
 HAS_LABELS = "labels <> '{}'"
+NAMED_PERSON = "'key:%:%'"
+"""The LIKE pattern of the actor of a person whom a key has named."""
 ID_SUFFIX_LENGTH = 4
 """The length of the shortest abbreviation of an ID."""
 CWD_SUFFIX_LENGTH = 200
@@ -26,9 +28,12 @@ LOOKUP_INDEXES = {
     "ix_sessions_labels": f"sessions USING gin (labels) WITH (fastupdate = off) WHERE {HAS_LABELS}",
     "ix_sessions_id_suffix": f"sessions (right(id, {ID_SUFFIX_LENGTH}))",
     "ix_runs_id_suffix": f"runs (right(id, {ID_SUFFIX_LENGTH}))",
+    "ix_sessions_named": f'sessions (actor COLLATE "C") WHERE actor LIKE {NAMED_PERSON}',
+    "ix_runs_named": f'runs (actor COLLATE "C") WHERE actor LIKE {NAMED_PERSON}',
     # A key's history and its erasure need these on SQLite too, where a migration creates them.
     "ix_sessions_key": "sessions (caller_key, workspace_id) WHERE caller_key IS NOT NULL",
     "ix_sessions_forked_from": "sessions ((home ->> 'forked_from')) WHERE home ->> 'forked_from' IS NOT NULL",
+    "ix_sessions_restart_of": "sessions ((options ->> 'restart_of')) WHERE options ->> 'restart_of' IS NOT NULL",
     "ix_dead_letters_session_id": "dead_letters (session_id) WHERE session_id IS NOT NULL",
     "ix_idempotency_keys_run_id": "idempotency_keys (run_id)",
     "ix_worker_commands_run_id": "worker_commands (run_id) WHERE run_id IS NOT NULL",

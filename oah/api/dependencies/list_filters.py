@@ -12,7 +12,6 @@ from oah.api.schemas.requests import Filter
 from oah.api.state import ApiStateDep
 from oah.core.model.access.actor import CALLER
 from oah.core.policy.access.admission import parse_label_filter
-from oah.core.policy.access.sign_in import normalize_actor
 from oah.ports.store.types import ListFilter
 from oah.services.runs.selection import parse_time
 
@@ -32,13 +31,13 @@ Since = Annotated[str | None, Query(max_length=64, description=f"Created at or a
 Until = Annotated[str | None, Query(max_length=64, description=f"Created before this time. {_TIME_FORMS}")]
 Actor = Annotated[
     str | None,
-    Query(max_length=400, pattern=r"^[^\x00]*$", description="An actor, such as `person:EMAIL`, `key:ID` or `me`."),
+    Query(max_length=400, pattern=r"^[^\x00]*$", description="An actor, such as `key:ID` or `me`, or a name."),
 ]
 
 
 async def parse_actor(caller: Caller, actor: Actor = None) -> str | None:
     """Return the actor to filter by."""
-    return caller.actor if actor == CALLER else actor and normalize_actor(actor)
+    return caller.actor if actor == CALLER else actor
 
 
 ActorFilter = Annotated[str | None, Depends(parse_actor)]

@@ -43,7 +43,7 @@ class RequeueFilterBody(Body):
     run_class: RunClass | None = Field(default=None, description="Only include this scheduling class.")
     pool: str | None = Field(default=None, description="Only include this pool.")
     worker: str | None = Field(default=None, description="Name or ID of the worker of the last attempt.")
-    actor: str | None = Field(default=None, description="An actor, such as `person:EMAIL`, `key:ID` or `me`.")
+    actor: str | None = Field(default=None, description="An actor, such as `key:ID` or `me`, or a name.")
     label: _Labels = Field(default=[], description="Session labels, as `KEY=VALUE` or `KEY`, or as an object.")
     q: str | None = Field(default=None, max_length=200, description="Text in a prompt, title, session key or ID.")
     cwd: str | None = Field(default=None, max_length=4096, description="Only sessions with exactly this `cwd`.")

@@ -378,6 +378,7 @@ class MessageData(TypedDict):
     size: NotRequired[Annotated[int, "Size of a new message in bytes."]]
     delayed: NotRequired[Annotated[bool, "Present if a new message is not yet due."]]
     redriven_by: NotRequired[Annotated[str, "Actor that queued a dead message again."]]
+    moved_from: NotRequired[Annotated[str, "Session from which a rewind has moved the message."]]
     outcome: NotRequired[Annotated[str, "Whether the agent's terminal confirmed the delivery."]]
     delivery_id: NotRequired[Annotated[str, "ID of the delivery."]]
     attempts: NotRequired[Annotated[int, "Delivery attempts so far."]]

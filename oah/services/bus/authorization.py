@@ -47,6 +47,11 @@ class BatchAuthorizer:
             return "", NotFound(f"workspace '{named}' does not exist")
         return workspace, self._check_key(key) if key else None
 
+    def find_actor(self, frame: Frame) -> str | None:
+        """Return the actor of the key that has signed an authorized frame, or None if keys are not required."""
+        found = self._find_key(frame.signer_id) if self._require_keys and frame.signer_id else None
+        return None if found is None else found[1].actor
+
     def is_revoked(self, signer_id: str) -> bool:
         """Return whether a key can no longer use the bus."""
         if not self._require_keys:

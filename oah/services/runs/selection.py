@@ -12,7 +12,6 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
 from oah.core.parsing.values import parse_timestamp
 from oah.core.policy.access.admission import parse_label_filter
-from oah.core.policy.access.sign_in import normalize_actor
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import RunStore
 from oah.ports.store.types import ListFilter, RunSelection
@@ -37,8 +36,8 @@ def parse_selection(
     flat["labels"] = list(map(parse_label_filter, _list_labels(flat.get("labels", ()))))
     if "search" in flat:
         flat["search"] = flat["search"].strip()
-    if actor := flat.get("actor"):
-        flat["actor"] = caller if actor == CALLER else normalize_actor(actor)
+    if flat.get("actor") == CALLER:
+        flat["actor"] = caller
     return _build_selection(flat | {name: parse_time(name, flat[name], now) for name in _TIMES if name in flat})
 
 

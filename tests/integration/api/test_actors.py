@@ -1,6 +1,7 @@
 """Sessions, runs, usage and the audit log name the actor that is responsible."""
 
 import asyncio
+from uuid import UUID
 
 import pytest
 from click.testing import CliRunner
@@ -248,3 +249,61 @@ def test_usage_of_an_earlier_period_does_not_count(api):
         ann.submit(session, "two")
     RawDatabase(api.store_url).query("UPDATE actor_usage SET day = '2020-01-01'")
     assert ann.submit(session, "two")["status"] == "queued"
+
+
+FILTERS = {
+    "KEY": {"KEY", "KEY:ann@example.test", "KEY:urn:x:Bo"},
+    "KEY:Ann@example.test": {"KEY:ann@example.test"},
+    "Ann@example.test": {"KEY:ann@example.test", "OTHER:ann@example.test", "person:ann@example.test"},
+    "person:Ann@example.test": {"person:ann@example.test"},
+    "urn:x:Bo": {"KEY:urn:x:Bo"},
+    "Bo": {"OTHER:Bo"},
+    "bo": set(),
+    "%": set(),
+    "key:": set(),
+}
+
+
+def test_actor_filter_has_one_meaning_everywhere(apis):
+    def spell(text):
+        return text.replace("KEY", actor_of(apis, "runner")).replace("OTHER", actor_of(apis, "operator"))
+
+    runner, operator, admin = apis.client("runner"), apis.client("operator"), apis.client()
+    named = [runner.acting_for("ann@example.test"), runner.acting_for("urn:x:Bo")]
+    named += [operator.acting_for("ann@example.test"), operator.acting_for("Bo")]
+    with Client(apis.url, sign_in(apis)) as person:
+        for client in (runner, person, *named):
+            client.submit(session := client.create_session("shell"), "one")
+            apis.settle(spend(apis, session, input_tokens=1))
+            client.cancel(client.submit(session, "two"))
+    for text, actors in FILTERS.items():
+        actor, expected = spell(text), set(map(spell, actors))
+        usage = admin.usage("default", actor=actor)
+        lists = (admin.runs(actor=actor), admin.sessions(actor=actor), admin.audit(actor=actor))
+        assert [{each["actor"] for each in found} for found in lists] == [expected] * 3, text
+        assert (set(usage["actors"]), usage["usage"]["input_tokens"] or 0) == (expected, len(expected)), text
+        selection = {"actor": actor, "status": ["cancelled"]}
+        assert admin.requeue_many(filter=selection, dry_run=True)["total"] == len(expected), text
+
+
+def test_persons_budget_counts_a_name_across_keys(apis):
+    old, new = (apis.client(name).acting_for("ann") for name in ("runner", "operator"))
+    for client in (old, new):
+        client.submit(session := client.create_session("shell"), "one")
+        apis.settle(spend(apis, session, input_tokens=50))
+    budget = apis.client().set_budget("default", max_tokens=100, per_person=True)["person_budget"]
+    assert set(budget["exhausted_by"]) == {each.identity()["actor"] for each in (old, new)}
+    with pytest.raises(LimitReached, match="100 of 100"):
+        new.send_to_session(session, "two")
+    assert apis.client("runner").acting_for("joann").submit(session, "two")["status"] == "queued"
+
+
+@pytest.mark.parametrize("name", ["auth0|5f7c", "urn:x:1", "CORP\\ann", "a/b+c==", "x#EXT#", 42, UUID(int=7)])
+def test_usual_ids_name_a_person(api, name):
+    assert api.client("runner").acting_for(name).identity()["actor"] == f"{actor_of(api, 'runner')}:{name}"
+
+
+@pytest.mark.parametrize("name", [None, True, 1.5])
+def test_name_of_another_type_is_refused(api, name):
+    with pytest.raises(InvalidRequest, match="must be text"):
+        api.client("runner").acting_for(name)

@@ -3,7 +3,7 @@
 import pytest
 
 from oah.core.policy.runs.continuation import NOTICE_START
-from oah.errors import Conflict
+from oah.errors import Conflict, LimitReached
 from tests.support.agents.scripted_agent import failure, hold
 
 pytestmark = pytest.mark.expensive
@@ -87,3 +87,12 @@ def test_restart_is_refused_if_the_original_files_were_not_saved(site):
     with pytest.raises(Conflict) as refused:
         site.client.requeue(runs[2], start="original")
     assert refused.value.code == "snapshot_unavailable"
+
+
+def test_refused_restart_leaves_no_fork(site):
+    site.result(run := site.submit())
+    site.client.update_workspace("default", runs_per_minute=1, runs_burst=1)
+    site.run()
+    with pytest.raises(LimitReached):
+        site.client.requeue(run, start="original")
+    assert [each["id"] for each in site.client.sessions()] == [site.session]

@@ -108,7 +108,7 @@ def test_migrations_match_table_metadata(store_url: str) -> None:
     store = open_store(store_url)
     with store._database.read() as connection, warnings.catch_warnings():  # type: ignore[attr-defined]
         warnings.simplefilter("error")
-        warnings.filterwarnings("ignore", ".*expression-based index ix_sessions_forked_from")
+        warnings.filterwarnings("ignore", ".*expression-based index ix_sessions_(forked_from|restart_of)")
         context = MigrationContext.configure(
             connection,
             opts={

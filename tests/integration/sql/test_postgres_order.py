@@ -13,8 +13,10 @@ import pytest
 
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.messaging.message import MessageMode, Sender
 from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.policy.runs.children import ChildBounds
+from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, NewMessage
 from oah.ports.store.protocol import AcceptedRun, RecoveryAction, RecoveryWrite, RetryPlan, Settlement
 from oah.ports.store.sessions.children import ParentAttempt
 from tests.support import eventually
@@ -74,7 +76,14 @@ def redrive(store_driver: StoreDriver) -> Callable[[], Any]:
     return lambda: store_driver.store.dead_letters.redrive_chunk(letters, None, by="me")
 
 
-@pytest.mark.parametrize("prepare", [retry, expire, recover, redrive])
+def send(store_driver: StoreDriver) -> Callable[[], Any]:
+    submit(store_driver)
+    for session, workspace in open_places("a"):
+        store_driver.session(session, workspace=workspace)
+    return lambda: store_driver.store.message_sends.send_messages(build_run_messages("a"))
+
+
+@pytest.mark.parametrize("prepare", [retry, expire, recover, redrive, send])
 def test_workspace_counters_are_locked_in_order(
     store_driver: StoreDriver, prepare: Callable[[StoreDriver], Callable[[], Any]]
 ) -> None:
@@ -123,3 +132,41 @@ def test_children_are_counted_under_the_locks_of_sessions_alone(store_driver: St
         other.execute("SELECT id FROM runs FOR UPDATE")
         store_driver.store.child_runs.open_child_session(below, by)
         assert isinstance(store_driver.send(child)[0], AcceptedRun)
+
+
+def build_run_messages(name: str) -> list[NewMessage]:
+    options = AgentDeliveryOptions(mode=MessageMode.RUN, sender=Sender(by="key:k1"))
+    return [
+        NewMessage(id=f"msg_{name}_{session}", workspace_id=workspace, address=session, payload=b"x", for_agent=options)
+        for session, workspace in open_places(name)
+    ]
+
+
+def open_places(name: str) -> list[tuple[SessionId, WorkspaceId]]:
+    """Return a thread's own session in each workspace."""
+    return [(SessionId(f"ses_{name[0]}_{workspace}"), workspace) for _, workspace in PLACES]
+
+
+@pytest.mark.parametrize("limit", [{"runs_per_minute": 1, "runs_burst": 30}, {"max_queued_runs": 30}])
+def test_concurrent_messages_and_submits_share_a_limit_without_a_deadlock(store_driver: StoreDriver, limit) -> None:
+    threads, store = "abcd", store_driver.store
+    for _, workspace in PLACES:
+        store.access.update_workspace(workspace, limit)
+    for session, workspace in (each for name in threads for each in open_places(name)):
+        store_driver.session(session, workspace=workspace)
+
+    def enter(thread: str) -> None:
+        for name in (f"{thread}{number}" for number in range(15)):
+            if thread in "ab":
+                store.message_sends.send_messages(build_run_messages(name)[:: 1 if thread == "a" else -1])
+            else:
+                places = open_places(name)
+                store_driver.send(*(store_driver.new(each, name + each, workspace_id=ws) for each, ws in places))
+
+    with ThreadPoolExecutor(len(threads)) as pool:
+        list(pool.map(enter, threads))  # A deadlock raises Unavailable.
+    # The count of queued runs is read without a lock, so each other transaction can add one run.
+    most = 30 + len(threads) - 1 if "max_queued_runs" in limit else 31
+    counts = store_driver.behind.query("SELECT count(*) FROM runs GROUP BY workspace_id")
+    assert [30 <= count <= most for (count,) in counts] == [True, True]
+    store_driver.audit()

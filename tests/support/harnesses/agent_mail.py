@@ -16,6 +16,7 @@ from oah.errors import RequestError
 from oah.ports.store.messaging.agent_messages import AgentMessageSweepResult, InjectionReport, MessageFilter
 from oah.ports.store.messaging.mailboxes import AgentDeliveryOptions, NewMessage, SendReceipt
 from oah.ports.store.protocol import RunFence, RunTransitionResult, Settlement
+from oah.ports.store.types import SubmitLimits
 from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 HOUR = timedelta(hours=1)
@@ -55,6 +56,7 @@ class AgentMail:
         sender: Sender | None = None,
         callback: str | None = None,
         limit: int = 256,
+        limits: SubmitLimits | None = None,
         **more: Any,
     ) -> list[SendReceipt | RequestError]:
         """Send in one batch."""
@@ -74,6 +76,7 @@ class AgentMail:
                 for text in texts
             ],
             session_messages=limit,
+            limits=limits,
         )
 
     def start(self) -> tuple[Run, RunFence]:

@@ -114,7 +114,11 @@ class PostgresServer:
                 for table in [*others, *last]:
                     connection.execute(sql.SQL("DELETE FROM {}").format(sql.Identifier(table)))
                 connection.execute("DELETE FROM workspaces WHERE id <> 'default'")
-                connection.execute("UPDATE workspaces SET weight = 1, max_active_runs = NULL, max_queued_runs = NULL")
+                connection.execute(
+                    "UPDATE workspaces SET weight = 1, max_active_runs = NULL, max_queued_runs = NULL,"
+                    " runs_per_minute = NULL, runs_burst = NULL, person_budget_period = NULL,"
+                    " person_max_tokens = NULL, person_max_cost_usd = NULL, recovery_strategy = NULL"
+                )
 
     def drop(self, name: str) -> None:
         """Drop a database, disconnecting its clients."""

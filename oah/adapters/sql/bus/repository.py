@@ -31,6 +31,7 @@ from oah.core.model.ids import RunId, SessionId
 from oah.core.model.messaging.bus import AGENTS, BATCH_SIZE, MAX_PAYLOAD_BYTES, RELAY, InboxState
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.messaging.bus import load_envelope
+from oah.core.policy.providers import person_budget
 from oah.errors import Conflict, Forbidden, OahError
 from oah.ports.store.maintenance.dead_letters import DeadLetterKind, DeadLetterState, NewDeadLetter
 from oah.ports.store.messaging.bus import BusStatus, EndedRun, InboxMessage, RouteKey, TraceStep
@@ -206,7 +207,7 @@ class BusRepository:
                     accepted[message.row] = result
                 elif result.code in _SESSION_REFUSALS:
                     deferred.setdefault(result.code, []).append(message.row)
-                elif result.retryable:
+                elif result.retryable and result.code != person_budget.EXHAUSTED:  # That would hold up everybody.
                     deferred.setdefault(WORKSPACE_LIMIT, []).append(message.row)
                 else:
                     refused.append((message, result))

@@ -264,6 +264,11 @@ class HotTransaction:
         rows = [{"session": session_id, "change": change} for (session_id, _), change in changes.items()]
         self.hot.execute_many(_COUNT_IN_SESSION, rows)
 
+    def lock_counts(self, workspace_ids: Iterable[str]) -> None:
+        """Lock the counters of several workspaces in ID order, so that they can then be written in any order."""
+        rows = [{"workspace_id": each, "part": self._counter_shard, "queued": 0} for each in sorted(workspace_ids)]
+        self.hot.execute_many(_COUNT_IN_WORKSPACE, rows)
+
     def write_counts(self) -> None:
         """Write the counter changes in workspace ID order, as all writers do to avoid deadlocks."""
         rows = [

@@ -30,10 +30,12 @@ from oah.adapters.sql.messaging.agent_transitions import (
     transition_message,
 )
 from oah.adapters.sql.messaging.relations import NOT_HELD
+from oah.adapters.sql.messaging.run_messages import mirror_run
 from oah.adapters.sql.messaging.wakes import (
     ACTIVE,
     CLAIMED_BY_ACTIVE_ATTEMPT,
     HAS_COMPLETED_TURN,
+    HAS_OWN_RUN,
     LIVE,
     NOT_EXPIRED,
     match_ended_wakes,
@@ -43,7 +45,7 @@ from oah.adapters.sql.schema.messaging import UNSETTLED as OPEN
 from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import HAS_PENDING_MAIL, runs, session_owners, sessions
 from oah.core.model.ids import SessionId
-from oah.core.model.messaging.message import MessageMode, MessageState, WakeMode
+from oah.core.model.messaging.message import MessageState, WakeMode
 from oah.core.model.runs.event import EventType
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import SessionState
@@ -166,7 +168,7 @@ def select_overdue_sessions(longer_than: timedelta, *, stopped: bool) -> Select[
     return (
         select(sessions.c.id.label("session_id"), age, func.count().label("many"))
         .join(agent_messages, and_(*late))
-        .where(*ready, message_columns.mode != MessageMode.RUN.value)
+        .where(*ready, ~HAS_OWN_RUN)
         .group_by(sessions.c.id)
         .order_by(age.desc())
     )
@@ -185,7 +187,7 @@ def _build_sweep_queries(limit: int) -> list[Select[Any]]:
         message_columns.session_id == sessions.c.id,
         message_columns.state == QUEUED,
         message_columns.seq.is_not(None),
-        message_columns.mode != MessageMode.RUN.value,
+        ~HAS_OWN_RUN,
         ~CLAIMED_BY_ACTIVE_ATTEMPT,
     )
     owned = exists().where(session_owners.c.session_id == sessions.c.id)
@@ -197,11 +199,11 @@ def _build_sweep_queries(limit: int) -> list[Select[Any]]:
         by_message.where(
             message_columns.expires_at <= now(),
             ~CLAIMED_BY_ACTIVE_ATTEMPT,
-            message_columns.mode != MessageMode.RUN.value,
+            ~HAS_OWN_RUN,
         ),
-        by_message.where(CLAIMED_BY_ENDED_ATTEMPT, message_columns.mode != MessageMode.RUN.value),
+        by_message.where(CLAIMED_BY_ENDED_ATTEMPT, ~HAS_OWN_RUN),
         by_message.where(
-            message_columns.mode == MessageMode.RUN.value,
+            HAS_OWN_RUN,
             message_columns.run_id.is_not(None),
             _RUN_STARTED_OR_ENDED,
             _RUN_STATE_CHANGED,
@@ -236,15 +238,16 @@ def _sweep_session(transaction: Transaction, session_id: SessionId, rules: WakeR
     unsettled = (
         select(agent_messages).where(message_columns.session_id == session_id, UNSETTLED).order_by(message_columns.seq)
     )
-    for row in connection.execute(
-        unsettled.where(message_columns.mode == MessageMode.RUN.value, message_columns.run_id.is_not(None))
-    ).all():
-        _sync_with_run(transaction, row, done)
+    for row in connection.execute(unsettled.where(HAS_OWN_RUN, message_columns.run_id.is_not(None))).all():
+        state = mirror_run(transaction, row, done.event_numbers)
+        done.acked += state is MessageState.ACKED
+        done.expired += state is MessageState.EXPIRED
+        done.dead += state is MessageState.DEAD
     done.returned += release_ended_claims(transaction, session_id, event_numbers=done.event_numbers)
     late = unsettled.where(
         message_columns.expires_at <= now(),
         message_columns.state == QUEUED,
-        message_columns.mode != MessageMode.RUN.value,
+        ~HAS_OWN_RUN,
         ~CLAIMED_BY_ACTIVE_ATTEMPT,
     )
     for row in connection.execute(late).all():
@@ -264,33 +267,6 @@ def _sweep_session(transaction: Transaction, session_id: SessionId, rules: WakeR
     done.dead += before - reload_session(transaction, session_id).unsettled
     if accepted is not None:
         done.wakes.append(accepted)
-
-
-def _sync_with_run(transaction: Transaction, row: Any, done: _SweepTotals) -> None:
-    """Update a run-mode message to match the state of its run."""
-    run = transaction.connection.execute(select(runs.c.status, runs.c.attempt).where(runs.c.id == row.run_id)).first()
-    ended = run is None or run.status not in LIVE
-    if run is not None and run.attempt > 0 and row.state == QUEUED:
-        transition_message(
-            transaction,
-            row,
-            MessageState.DELIVERED,
-            event_numbers=done.event_numbers,
-            attempt=run.attempt,
-            outcome="confirmed",
-        )
-        row = _reload_row(transaction, row)
-    if not ended:
-        return
-    if row.state == DELIVERED:
-        status = None if run is None else run.status
-        transition_message(
-            transaction, row, MessageState.ACKED, event_numbers=done.event_numbers, by="run", run_status=status
-        )
-        done.acked += 1
-    else:
-        fail_message(transaction, row, "run_not_started", event_numbers=done.event_numbers)
-        done.dead += 1
 
 
 def _clear_ended_wake(transaction: Transaction, session_id: SessionId, rules: WakeRules, done: _SweepTotals) -> None:
@@ -319,12 +295,6 @@ def _clear_ended_wake(transaction: Transaction, session_id: SessionId, rules: Wa
         done.event_numbers[session_id] = max(number, done.event_numbers.get(session_id, 0))
         done.stopped.append(session_id)
     transaction.connection.execute(update(sessions).where(sessions.c.id == session_id).values(**values))
-
-
-def _reload_row(transaction: Transaction, row: Any) -> Any:
-    return transaction.connection.execute(
-        select(agent_messages).where(message_columns.message_id == row.message_id)
-    ).one()
 
 
 __all__: Sequence[str] = ("MessageRecoveryRepository",)

@@ -34,6 +34,7 @@ from oah.core.model.ids import MailboxId, MessageId, SessionId
 from oah.core.model.messaging.mailbox import SESSION_PREFIX, Mailbox
 from oah.errors import InvalidRequest, LimitReached, RequestError
 from oah.ports.store.messaging.mailboxes import NewMessage, SendReceipt
+from oah.ports.store.types import SubmitLimits
 
 MailboxKey = tuple[str, str]
 """A mailbox's workspace ID and address."""
@@ -61,11 +62,19 @@ class _PendingWrites:
     keys: list[dict[str, Any]] = field(default_factory=list)
 
 
+@dataclass(frozen=True, slots=True)
+class _AgentLimits:
+    """The limits on messages for agents."""
+
+    session_messages: int
+    admission: SubmitLimits
+
+
 class MessageSendRepository(Repository):
     """Repository for sending messages. Implements `MessageSendStore`, which documents the methods."""
 
     def send_messages(
-        self, messages_: Sequence[NewMessage], *, session_messages: int = 256
+        self, messages_: Sequence[NewMessage], *, session_messages: int = 256, limits: SubmitLimits | None = None
     ) -> list[SendReceipt | RequestError]:
         if not messages_:
             return []
@@ -76,8 +85,9 @@ class MessageSendRepository(Repository):
             boxes, refused = _lock_target_mailboxes(transaction, valid, session_messages)
             writes = _PendingWrites(read_database_time(connection))
             _load_dedup_keys(connection, valid, boxes, writes.at)
+            agent_limits = _AgentLimits(session_messages, limits or SubmitLimits())
             results = [
-                _find_text_error(each) or _send(transaction, each, boxes, refused, writes, session_messages)
+                _find_text_error(each) or _send(transaction, each, boxes, refused, writes, agent_limits)
                 for each in messages_
             ]
             _flush_writes(transaction, boxes, writes)
@@ -183,7 +193,7 @@ def _send(
     boxes: dict[MailboxKey, _LockedMailbox],
     refused: dict[MailboxKey, RequestError],
     writes: _PendingWrites,
-    session_messages: int,
+    limits: _AgentLimits,
 ) -> SendReceipt | RequestError:
     box = boxes.get(_mailbox_key(message))
     if box is None:
@@ -192,7 +202,7 @@ def _send(
         return box.known[message.dedup_key]
     try:
         if box.mailbox.session_id is not None:
-            sent = _send_to_agent(transaction, message, box, writes.at, session_messages)
+            sent = _send_to_agent(transaction, message, box, writes.at, limits)
         else:
             _require_capacity(transaction.connection, box, writes.at)
             writes.rows.append(_build_message_row(message, box, writes.at))
@@ -210,16 +220,16 @@ def _send(
 
 
 def _send_to_agent(
-    transaction: Transaction, message: NewMessage, box: _LockedMailbox, at: datetime, session_messages: int
+    transaction: Transaction, message: NewMessage, box: _LockedMailbox, at: datetime, limits: _AgentLimits
 ) -> SendReceipt:
     """Insert a message and queue it for the agent, in a savepoint that is rolled back on error."""
-    mailbox = replace(box.mailbox, max_messages=session_messages)
+    mailbox = replace(box.mailbox, max_messages=limits.session_messages)
     savepoint = transaction.savepoint()
     before = box.last_seq
     try:
         transaction.connection.execute(insert(messages).values(**_build_message_row(message, box, at)))
         seq = _allocate_seq(box, message)
-        queued = queue_for_agent(transaction, mailbox, message, message.for_agent, seq=seq)
+        queued = queue_for_agent(transaction, mailbox, message, message.for_agent, seq=seq, limits=limits.admission)
     except BaseException:
         savepoint.rollback()
         box.last_seq = before
@@ -253,7 +263,7 @@ def _build_message_row(message: NewMessage, box: _LockedMailbox, at: datetime) -
         "key": message.key,
         "tags": list(message.tags),
         "sent_at": at,
-        "due_at": at + delay if delay else None,
+        "due_at": at + delay if delay and not message.starts_run else None,
         "expires_at": None if message.ttl is None else at + message.ttl,
     }
 

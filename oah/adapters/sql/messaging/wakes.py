@@ -8,6 +8,7 @@ message creates a new wake.
 from __future__ import annotations
 
 import secrets
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -20,15 +21,18 @@ from oah.adapters.sql.db.transaction import Transaction, pick_columns
 from oah.adapters.sql.messaging.relations import COVERED_BY, HELD, NOT_HELD, has_stopped_waking
 from oah.adapters.sql.messaging.rows import decode_sender
 from oah.adapters.sql.messaging.wake_chains import record_wake
+from oah.adapters.sql.runs.admission import Entry, admit
 from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import CLASS_RANKS, run_attempts, runs, session_owners, sessions
+from oah.adapters.sql.workspace_usage import find_responsible_actor
 from oah.core.model.access import actor
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.messaging.message import MessageMode, MessageState
 from oah.core.model.runs.event import EventType
-from oah.core.model.runs.run import ReadyClass, RunClass, RunKind, RunStatus
+from oah.core.model.runs.run import BY_HAND, ReadyClass, RunClass, RunKind, RunStatus
 from oah.core.model.sessions.delegation import find_lead
 from oah.core.model.sessions.session import Session, SessionState
+from oah.core.policy.access.entrances import Origin
 from oah.core.policy.messaging.wake import Decision, SkipWake, Wake, WakeSkipReason, WakeView, decide
 from oah.ports.store.protocol import AcceptedRun
 
@@ -41,6 +45,8 @@ CLAIMED_BY_ACTIVE_ATTEMPT = exists().where(
     runs.c.status.in_(ACTIVE),
 )
 """Matches messages claimed by an active attempt, which is responsible for their outcome."""
+HAS_OWN_RUN = agent_messages.c.mode == MessageMode.RUN.value
+"""Matches messages that were submitted as runs, and that no attempt therefore takes."""
 NOT_EXPIRED = or_(agent_messages.c.expires_at.is_(None), agent_messages.c.expires_at > now())
 
 
@@ -51,7 +57,7 @@ def match_pending_messages(session_id: SessionId) -> tuple[ColumnElement[bool], 
         c.session_id == session_id,
         c.state == MessageState.QUEUED.value,
         c.seq.is_not(None),
-        c.mode != MessageMode.RUN.value,
+        ~HAS_OWN_RUN,
         NOT_EXPIRED,
         ~CLAIMED_BY_ACTIVE_ATTEMPT,
     )
@@ -169,46 +175,16 @@ def create_wake_run(
 
     The run can start once `after` has passed. The session's next wake must wait for a further `pause`.
     The run has no input and no retries; the wake policy decides when to try again. If several messages share the
-    wake, the oldest decides which run covers it.
+    wake, the oldest decides which run covers it, and for whom it counts. `by` has asked for a manual wake.
     """
     senders = _list_waking_senders(transaction.connection, session.id) if by is None else {}
     cause = next(iter(senders.values()), {})
-    parent = cause.get(COVERED_BY)
-    record_wake(transaction.connection, session.id, cause.get("run_id"))
-    metadata = {} if by is None else {"by_hand": by}
-    accepted = insert_queued_run(
-        transaction,
-        session,
-        RunKind.WAKE,
-        "",
-        after=after,
-        run_class=run_class,
-        max_retries=0,
-        metadata=metadata,
-        by=by if parent is None else actor.of_run(parent),
-        parent=parent,
-    )
-    values = {"wake_run_id": accepted.run.id, "wake_after": now_plus_us((after + pause) // MICROSECOND)}
-    transaction.connection.execute(update(sessions).where(sessions.c.id == session.id).values(**values))
-    return accepted
-
-
-def insert_queued_run(
-    transaction: Transaction,
-    session: Session,
-    kind: RunKind,
-    text: str,
-    *,
-    after: timedelta = timedelta(0),
-    run_class: RunClass = RunClass.INTERACTIVE,
-    max_retries: int | None = None,
-    metadata: dict[str, Any] | None = None,
-    by: str | None = None,
-    parent: RunId | None = None,
-) -> AcceptedRun:
-    """Insert a queued run into a locked session, append its event and update the counters."""
-    connection, deferred = transaction.connection, after > timedelta(0)
+    entry = Entry(session.workspace_id, session.id, by or _choose_actor(transaction, cause))
+    admit(transaction.hot, Origin.WAKE if by is None else Origin.MANUAL_WAKE, [entry])
+    connection, deferred, parent = transaction.connection, after > timedelta(0), cause.get(COVERED_BY)
+    record_wake(connection, session.id, cause.get("run_id"))
     run_id = new_id("run")
+    metadata = {} if by is None else {BY_HAND: by}
     values = {
         "id": run_id,
         "session_id": session.id,
@@ -216,32 +192,39 @@ def insert_queued_run(
         "position": transaction.allocate_positions([session.id])[0],
         "class": run_class.value,
         "class_rank": CLASS_RANKS[run_class],
-        "input": text,
-        "metadata": metadata or {},
+        "input": "",
+        "metadata": metadata,
         "status": RunStatus.QUEUED.value,
         "deferred": deferred,
         "due_at": now_plus_us(after // MICROSECOND) if deferred else None,
-        "max_retries": max_retries,
-        "kind": kind.value,
+        "max_retries": 0,
+        "kind": RunKind.WAKE.value,
         "parent_run_id": parent,
-        "actor": by or actor.MESSAGES,
+        "actor": entry.by,
     }
     if parent is not None:
         recovery = select(runs.c.recovery_strategy, runs.c.recovery_max_attempts).where(runs.c.id == parent)
         values.update(connection.execute(recovery).mappings().first() or {})
     connection.execute(insert(runs).values(**values, created_at=now(), queued_at=now()))
     transaction.adjust_queued_count(session.id, session.workspace_id, 1)
-    data = {"class": run_class.value, "kind": kind.value, "position": values["position"], **(metadata or {})}
+    data = {"class": run_class.value, "kind": RunKind.WAKE.value, "position": values["position"], **metadata}
     number = transaction.append_event(session.id, EventType.RUN_QUEUED, run_id=RunId(run_id), data=data)
+    next_wake = now_plus_us((after + pause) // MICROSECOND)
+    connection.execute(update(sessions).filter_by(id=session.id).values(wake_run_id=run_id, wake_after=next_wake))
     row = connection.execute(select(*pick_columns(runs, RUN_COLUMNS)).where(runs.c.id == run_id)).one()
     return AcceptedRun(
-        run_from_row(row),
-        session.lane,
-        ReadyClass(run_class.value),
-        after if deferred else None,
-        number,
-        replayed=False,
+        run_from_row(row), session.lane, ReadyClass(run_class.value), after if deferred else None, number
     )
+
+
+def _choose_actor(transaction: Transaction, sender: Mapping[str, Any]) -> str:
+    """Return the actor of a wake for this sender's message. An agent's message counts for the actor of its run."""
+    if covering := sender.get(COVERED_BY):
+        return actor.of_run(covering)
+    by = None if "notice_for" in sender else sender.get("by")
+    if (run_id := actor.find_run(by)) is not None:
+        by = find_responsible_actor(transaction.hot, run_id)
+    return by or actor.MESSAGES
 
 
 def new_id(kind: str) -> str:

@@ -11,6 +11,7 @@ from sqlalchemy import Connection, Row, insert, select, text, update
 from oah.adapters.sql.columns import from_us, now
 from oah.adapters.sql.db.rows import RUN_COLUMNS, decode_description, run_from_row, session_from_row
 from oah.adapters.sql.db.transaction import NewEvent, Transaction, pick_columns
+from oah.adapters.sql.runs.admission import Entry, admit
 from oah.adapters.sql.runs.uploads import add_upload
 from oah.adapters.sql.schema.fleet import schedules
 from oah.adapters.sql.schema.results import session_uploads
@@ -21,6 +22,7 @@ from oah.core.model.runs.run import ReadyClass, RunKind
 from oah.core.model.sessions.session import HoldReason, Session
 from oah.core.model.storage.session_file import Upload
 from oah.core.options import MOVED_FROM
+from oah.core.policy.access.entrances import Origin
 from oah.errors import Conflict, PayloadTooLarge
 from oah.ports.store.types import AcceptedRun
 
@@ -40,7 +42,7 @@ def move_schedules(connection: Connection, workspace_id: WorkspaceId, source: Se
 def move_runs(transaction: Transaction, source: SessionId, target: Session) -> list[AcceptedRun]:
     """Move the queued prompts of a locked session to a new one, with their order and their settings.
 
-    A wake stays with the messages that it delivers. Raises Conflict `session_busy` if a run has started and not ended.
+    A wake stays behind. Raises Conflict `session_busy` if a run has started and not ended.
     """
     connection = transaction.connection
     queued = select(*pick_columns(runs, RUN_COLUMNS)).where(runs.c.session_id == source, text(QUEUED))
@@ -51,9 +53,13 @@ def move_runs(transaction: Transaction, source: SessionId, target: Session) -> l
     rows = [row for row in rows if row.kind == RunKind.PROMPT]
     if not rows:
         return []
+    admit(
+        transaction.hot,
+        Origin.REWIND,
+        (Entry(target.workspace_id, target.id, row.actor or "", row.input) for row in rows),
+    )
     _copy_settings(connection, source, target.id, {row.settings_version for row in rows})
     _place_runs(connection, rows, target.id)
-    _keep_pause(transaction, source, target.id)
     workspace_id = target.workspace_id
     transaction.adjust_queued_counts({(source, workspace_id): -len(rows), (target.id, workspace_id): len(rows)})
     transaction.append_events(
@@ -93,7 +99,8 @@ def _place_runs(connection: Connection, rows: Sequence[Row[Any]], target: Sessio
     connection.execute(update(sessions).filter_by(id=target).values(counters))
 
 
-def _keep_pause(transaction: Transaction, source: SessionId, target: SessionId) -> None:
+def keep_pause(transaction: Transaction, source: SessionId, target: SessionId) -> None:
+    """Pause `target` if `source` is paused, so that the work that has moved keeps waiting."""
     if HoldReason.PAUSED in session_from_row(transaction.sessions[source]).holds:
         transaction.hot.set_holds(target, {HoldReason.PAUSED.value: None})
 

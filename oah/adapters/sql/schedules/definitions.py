@@ -193,11 +193,19 @@ def schedule_from_row(row: RowMapping) -> Schedule:
     )
 
 
-def list_keyed_schedules(connection: Connection, workspace_id: WorkspaceId, keys: Collection[str]) -> list[str]:
-    """Return the IDs of the schedules that name any of these session keys."""
+def list_keyed_schedules(
+    connection: Connection, workspace_id: WorkspaceId, keys: Collection[str], labels: Mapping[str, str] | None
+) -> list[str]:
+    """Return the IDs of the schedules that name any of these session keys, or give a key's session all `labels`."""
+
+    def matches(fields: Any) -> bool:
+        if not isinstance(fields, dict) or not isinstance(fields.get(_KEY), str):
+            return False
+        own = fields.get("labels")
+        return fields[_KEY] in keys or bool(labels and isinstance(own, dict) and labels.items() <= own.items())
+
     rows = connection.execute(select(schedules.c.id, schedules.c.template).filter_by(workspace_id=workspace_id))
-    sessions = {row.id: decode_description(row.template).get("session") for row in rows}
-    return [name for name, fields in sessions.items() if isinstance(fields, dict) and fields.get(_KEY) in list(keys)]
+    return [row.id for row in rows if matches(decode_description(row.template).get("session"))]
 
 
 def audit_schedule(connection: Connection, schedule: Schedule, by: str, action: str, **data: Any) -> None:

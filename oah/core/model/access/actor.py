@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import NamedTuple
 
 from oah.core.model.ids import RunId
 from oah.errors import InvalidRequest
@@ -12,11 +13,13 @@ CALLER = "me"
 UNKNOWN = "unknown"
 """Groups the usage that a release before 0.5.0 has submitted or recorded."""
 MESSAGES = "messages"
-"""The actor of a run that OAH starts in order to deliver messages."""
+"""The actor of a wake whose message has no known sender."""
 FOR_HEADER = "OAH-For"
 """The request header in which an API key names the person for whom it acts."""
 _RUN_PREFIX = "run:"
-_NAME = re.compile(r"[A-Za-z0-9._@+'-]{1,254}")
+_NAME = re.compile(r"[A-Za-z0-9._@+'|:/\\=#~-]{1,254}")
+_KINDS = ("key:", "person:", "run:", "schedule:", "watch:")
+"""The starts of actors. A name has none of them, so that a filter is never ambiguous."""
 
 
 def of_person(name: str) -> str:
@@ -26,12 +29,24 @@ def of_person(name: str) -> str:
 
 def of_named_person(key_actor: str, name: str) -> str:
     """Return the actor of a person whom an API key has named. Raises InvalidRequest."""
-    if not _NAME.fullmatch(name):
+    if not _NAME.fullmatch(name) or name.startswith(_KINDS):
         raise InvalidRequest(
             f"invalid name in {FOR_HEADER}: {name[:80]!a}",
-            hint="use up to 254 ASCII letters, digits and . _ @ + ' -, such as an email address or a user's ID",
+            hint="use up to 254 ASCII letters, digits and . _ @ + ' - | : / \\ = # ~, "
+            "such as an email address or a user's ID, without a prefix such as person:",
         )
-    return f"{key_actor}:{name.lower() if '@' in name else name}"
+    return f"{key_actor}:{_fold(name)}"
+
+
+def _fold(name: str) -> str:
+    return name.lower() if "@" in name else name
+
+
+def normalize_name(name: str) -> str:
+    """Lowercase the ASCII letters of an address. Other letters stay, because some would become ASCII ones."""
+    if "@" not in name or name.startswith("id:"):
+        return name
+    return "".join(each.lower() if each.isascii() else each for each in name)
 
 
 def split_key_actor(actor: str) -> tuple[str, str | None]:
@@ -56,3 +71,42 @@ def find_run(actor: str | None) -> RunId | None:
     if actor is None or not actor.startswith(_RUN_PREFIX):
         return None
     return RunId(actor.removeprefix(_RUN_PREFIX))
+
+
+def identify_person(actor: str) -> str:
+    """Return a value that is equal for all actors of one person. A name is the same person under every key."""
+    name = split_key_actor(actor)[1]
+    return actor if name is None else f"key:*:{name}"
+
+
+class Selection(NamedTuple):
+    """The actors that a filter selects.
+
+    Attributes:
+        exact: These actors.
+        key: Also each person whom this key has named.
+        name: Also the person of this name, whichever key has named them.
+    """
+
+    exact: tuple[str, ...]
+    key: str | None = None
+    name: str | None = None
+
+    def includes(self, actor: str) -> bool:
+        """Return whether the filter selects an actor."""
+        key, name = split_key_actor(actor)
+        return actor in self.exact or (name is not None and (key == self.key or name == self.name))
+
+
+def parse_filter(text: str) -> Selection:
+    """Read an actor filter, which is an actor or a person's name alone. An address matches in any case."""
+    key, name = split_key_actor(text)
+    if name is not None:
+        return Selection((f"{key}:{_fold(name)}",))
+    if text.startswith("key:"):
+        return Selection((text,), key=text)
+    if text.startswith(of_person("")):
+        return Selection((of_person(normalize_name(text.removeprefix(of_person("")))),))
+    if text.startswith(_KINDS):
+        return Selection((text,))
+    return Selection((text, of_person(normalize_name(text))), name=_fold(text))

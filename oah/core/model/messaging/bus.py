@@ -120,6 +120,8 @@ class Envelope(NamedTuple):
     """The previous unanswered request of the route. A receiver that does not have it ignores this request."""
     refused_signer: str | None = None
     """In a rejection, the revoked or expired key that signed the request. Another key may sign it again."""
+    actor: str | None = None
+    """The actor of the sender's API key. Only the relay sets it, and only for the built-in runtime."""
 
     def has_same_content(self, other: Envelope) -> bool:
         """Return whether both requests ask for the same work."""
@@ -130,6 +132,6 @@ class Envelope(NamedTuple):
         """Return whether the deadline has passed."""
         return self.deadline is not None and self.deadline <= now
 
-    def second_hop(self, workspace: str | None) -> Envelope:
+    def second_hop(self, workspace: str | None, actor: str | None = None) -> Envelope:
         """Return the copy that the relay forwards. Every relay derives the same id."""
-        return self._replace(id=f"{self.correlation_id}.{self.kind}.relayed", workspace=workspace)
+        return self._replace(id=f"{self.correlation_id}.{self.kind}.relayed", workspace=workspace, actor=actor)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from oah.core.model.access.actor import of_person
+from oah.core.model.access.actor import normalize_name, of_person
 from oah.core.model.access.person import AccessRule, Person
 from oah.core.model.access.workspace import Scope
 from oah.errors import Forbidden, Unauthorized
@@ -39,23 +39,9 @@ def read_person(claims: Mapping[str, object], *, groups_claim: str, name_claim: 
     )
 
 
-def normalize_name(name: str) -> str:
-    """Lowercase the ASCII letters of an address. Other letters stay, because some would become ASCII ones."""
-    if "@" not in name or name.startswith("id:"):
-        return name
-    return "".join(each.lower() if each.isascii() else each for each in name)
-
-
 def parse_person(text: str) -> str:
     """Return the recorded name of a person who is given by name or as an actor."""
     return normalize_name(text.removeprefix(of_person("")))
-
-
-def normalize_actor(actor: str) -> str:
-    """Spell a person's actor as it is recorded. A bare email address names a person too."""
-    name = actor.removeprefix(of_person(""))
-    is_person = name != actor or ("@" in actor and ":" not in actor)
-    return of_person(normalize_name(name)) if is_person else actor
 
 
 def match_rules(person: Person, rules: Iterable[AccessRule]) -> list[AccessRule]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, cast
 
-from oah.core.model.runs.run import Run
+from oah.core.model.runs.run import BY_HAND, Run, RunKind
 from oah.core.model.sessions.session import Session
 from oah.core.model.sessions.user_configuration import OwnPermissions
 from oah.core.options import OWN_PERMISSIONS, SessionOptions
@@ -46,9 +46,11 @@ def remove_choice(options: SessionOptions) -> SessionOptions:
 def is_users_run(own: OwnPermissions, session: Session, run: Run) -> bool:
     """Return whether the user has submitted the run, and nobody has changed the session's level.
 
-    Schedules, messages and other agents have actors of their own.
+    Schedules and other agents have actors of their own. An automatic wake has the actor of one message, but it delivers
+    those of every sender.
     """
-    return run.actor == own.actor and is_chosen(session.options)
+    is_automatic = run.kind is RunKind.WAKE and BY_HAND not in run.metadata
+    return run.actor == own.actor and not is_automatic and is_chosen(session.options)
 
 
 def find_obstacle(session: Session, rules: AnswerRules, *, runs_as_user: bool) -> str | None:

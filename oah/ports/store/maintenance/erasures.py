@@ -17,8 +17,20 @@ class ErasureStore(Protocol):
         """Return the sessions that have all the labels, and the other sessions of their keys."""
         ...
 
-    def plan_erasure(self, workspace_id: WorkspaceId, session_ids: Collection[SessionId]) -> ErasurePlan:
-        """Return what an erasure of these sessions covers."""
+    def plan_erasure(
+        self,
+        workspace_id: WorkspaceId,
+        session_ids: Collection[SessionId],
+        *,
+        key: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        only_schedules: Collection[str] | None = None,
+    ) -> ErasurePlan:
+        """Return what an erasure of these sessions covers.
+
+        `key` or `labels` is the selection that has found them. It also finds the keyed schedules that have no session.
+        `only_schedules` limits the keyed schedules to those that a dry run has listed.
+        """
         ...
 
     def begin_erasure(self, erasure_id: str, plan: ErasurePlan, *, by: str) -> None:

@@ -414,13 +414,46 @@ def test_late_steer_confirmation_acks_message(mail: AgentMail) -> None:
     mail.audit()
 
 
+def delay_as_in_0_11(mail: AgentMail, **more: object) -> MessageId:
+    """Store a delayed message of the mode `run` that has no run yet."""
+    [sent] = mail.send("later", delay=timedelta(milliseconds=1), **more)
+    mail.store_driver.behind.query("UPDATE agent_messages SET mode = 'run'")
+    return sent.message_id
+
+
+def test_message_that_an_earlier_release_has_delayed_gets_its_run(mail: AgentMail) -> None:
+    message_id = delay_as_in_0_11(mail)
+    eventually(lambda: mail.store.message_expiry.sweep_mailboxes().due == 1, within=10)
+    run, _ = mail.start()
+    assert (run.input, run.actor, mail.one(message_id).run_id) == ("later", "key:k1", run.id)
+    mail.audit()
+
+
+def test_delay_and_ttl_of_a_run_message_belong_to_its_run(mail: AgentMail) -> None:
+    [sent] = mail.send("later", mode=MessageMode.RUN, delay=timedelta(minutes=10))
+    run = sent.wake.run
+    assert (run.due_at - run.created_at, run.start_by - run.created_at) == (timedelta(minutes=10), timedelta(hours=1))
+    assert mail.store_driver.behind.query("SELECT seq, due_at FROM messages") == [(None, None)]
+    mail.store.runs.cancel(run.id, None, by="x")
+    mail.sweep()
+    found = mail.one(sent.message_id)
+    assert (found.seq, found.reason, mail.send("next")[0].seq) == (1, "run_not_started", 2)
+    mail.audit()
+
+
+def test_wake_counts_for_the_sender_of_its_oldest_message(mail: AgentMail) -> None:
+    mail.send("one", sender=Sender(by="key:k1:ann"))
+    [sent] = mail.eager().send("two", sender=Sender(by="key:k1:bo"))
+    assert sent.wake.run.actor == "key:k1:ann"
+
+
 def test_delayed_message_creates_no_run_in_closed_session(mail: AgentMail) -> None:
     origin = SessionId(mail.store_driver.session("ses_2"))
     sender = Sender(by="run:r", session_id=origin)
-    [sent] = mail.send("later", mode=MessageMode.RUN, delay=timedelta(milliseconds=1), sender=sender)
+    message_id = delay_as_in_0_11(mail, sender=sender)
     mail.store.sessions.close_session(mail.session, None)
     eventually(lambda: mail.store.message_expiry.sweep_mailboxes().due == 1, within=10)
-    found = mail.one(sent.message_id)
+    found = mail.one(message_id)
     assert (found.state, found.reason, found.run_id) == (MessageState.DEAD, "session_closed", None)
     assert mail.nothing_to_start()
     assert mail.store_driver.events(origin)[-1] == "message.failed"

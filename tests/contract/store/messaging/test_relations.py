@@ -47,7 +47,7 @@ def answer(mail, to):
 def conversation(open_mail):
     """A finished run with a limit, whose message has woken its child."""
     lead = open_mail("lead")
-    root = finish_run(lead, options={"max_tokens": 100})
+    root = finish_run(lead, options={"max_tokens": 100}, by="key:k1:ann")
     child = open_mail("child", root)
     child.send("Hello.", sender=as_sender(root))
     return root, lead, child
@@ -59,7 +59,7 @@ def test_run_covers_the_whole_conversation_with_its_child(conversation, open_mai
         assert (wake.parent_run_id, wake.actor) == (root.id, f"run:{root.id}")
         assert [each.max_tokens for each in lead.store.usage.list_limits(wake.id, wake.workspace_id)] == [100]
     unrelated = answer(child, open_mail("other"))
-    assert (unrelated.parent_run_id, unrelated.actor) == (None, "messages")
+    assert (unrelated.parent_run_id, unrelated.actor) == (None, "key:k1:ann")
 
 
 def test_cancel_of_the_finished_run_ends_the_conversation(conversation):

@@ -24,7 +24,10 @@ CHANGED = MailSettings(
 
 
 def test_every_rule_follows_its_setting() -> None:
-    plain, changed = build_mailbox_rules(Settings()), build_mailbox_rules(Settings(mail=CHANGED))
+    plain, changed = (
+        build_mailbox_rules(Settings()),
+        build_mailbox_rules(Settings(mail=CHANGED, limits={"input_bytes": 18})),
+    )
     same = [each.name for each in fields(MailRules) if getattr(plain, each.name) == getattr(changed, each.name)]
     assert same == ["max_header_bytes"]
     assert plain == MailRules(), "the policy's defaults must equal the settings' defaults"

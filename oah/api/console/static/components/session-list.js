@@ -15,7 +15,7 @@ async function loadOwnSessions() {
   // On a project's own server, all sessions are the user's. An observer has none, and sees everyone's.
   const actor = can("run") && !remembered().project && "me";
   const [newest, waiting, watched] = await Promise.all([
-    get("sessions", { actor, limit: 30 }),
+    get("sessions", { actor, latest: true, limit: 30 }),
     get("runs", { actor, status: "waiting_tool", limit: 20 }),
     get("sessions", { label: REPOSITORY_LABEL, limit: 20 }),
   ]);

@@ -2,14 +2,13 @@
 
 import pytest
 
+from oah.core.model.access.actor import normalize_name
 from oah.core.model.access.person import AccessRule, Person
 from oah.core.model.access.workspace import Scope
 from oah.core.policy.access.sign_in import (
     MAX_NAME_LENGTH,
     highest_scope,
     match_rules,
-    normalize_actor,
-    normalize_name,
     parse_person,
     read_person,
 )
@@ -101,20 +100,6 @@ def test_groups_come_from_a_claims_name_or_its_path(claim, claims, groups):
 )
 def test_only_the_ascii_letters_of_an_address_are_lowercased(name, recorded):
     assert normalize_name(name) == parse_person(name) == parse_person(f"person:{name}") == recorded
-
-
-@pytest.mark.parametrize(
-    ("actor", "recorded"),
-    [
-        ("person:Dev@A.test", "person:dev@a.test"),
-        ("person:Dev", "person:Dev"),
-        ("Dev@A.test", "person:dev@a.test"),
-        ("key:Dev@A.test", "key:Dev@A.test"),
-        ("Leader", "Leader"),
-    ],
-)
-def test_only_a_persons_actor_is_normalized(actor, recorded):
-    assert normalize_actor(actor) == recorded
 
 
 @pytest.mark.parametrize(
