@@ -6,10 +6,10 @@ waits for the database, and renames the ticket. The hook then lets the call star
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from contextlib import suppress
 
 from oah.adapters.agents.logs.files import MAX_READ_BYTES
+from oah.core.dialogue.config.options import OptionsTable
 from oah.core.dialogue.protocol.fields import get_text
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
 from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
@@ -33,15 +33,13 @@ done
 rm -f "$ticket.held.go"
 """
 _MAX_TICKETS = 1_000
-_ENDLESS_TOOLS = ("collaboration", "update_plan")
-"""Codex reports no end for these tools, which have no effects of their own."""
 
 
 class CallGate:
     """The worker's side of the gate for one agent."""
 
-    def __init__(self, scratch: Directory, tool_names: Mapping[str, str]) -> None:
-        self._tool_names = tool_names
+    def __init__(self, scratch: Directory, options: OptionsTable) -> None:
+        self._options = options
         self._scratch = scratch
         self._held: dict[ConfinedFile, StepReport | None] = {}
 
@@ -50,7 +48,7 @@ class CallGate:
         for found in self._scratch.find("call.*.held", limit=_MAX_TICKETS):
             if found.file not in self._held:
                 with suppress(OSError):
-                    self._held[found.file] = step = _read_step(found.file, self._tool_names)
+                    self._held[found.file] = step = _read_step(found.file, self._options)
                     if step is not None:
                         control.on_step(step)
         if not self._held or not control.store_steps():
@@ -64,14 +62,14 @@ class CallGate:
                     control.on_step(StepReport(step.call_id, StepKind.TOOL, outcome=StepOutcome.DENIED))
 
 
-def _read_step(ticket: ConfinedFile, tool_names: Mapping[str, str]) -> StepReport | None:
+def _read_step(ticket: ConfinedFile, options: OptionsTable) -> StepReport | None:
     """Return the start of a held call. A ticket that cannot be parsed counts as a call of an unknown tool."""
     with ticket.open() as file:
         call = parse_transcript_line(file.read(MAX_READ_BYTES)) or {}
     name = get_text(call, "tool_name")
-    if name.startswith(_ENDLESS_TOOLS):
+    if name.startswith(tuple(options.hook_unheld_tools)):
         return None
     data = {"input": call.get("tool_input"), **({"subagent": True} if call.get("agent_id") else {})}
     return StepReport(
-        get_text(call, "tool_use_id") or ticket.name, StepKind.TOOL, tool_names.get(name, name), data=data
+        get_text(call, "tool_use_id") or ticket.name, StepKind.TOOL, options.hook_tool_names.get(name, name), data=data
     )

@@ -152,6 +152,8 @@ class OptionsTable(Schema):
     """Makes `sh "$OAH_SCRATCH/guard"` a `PreToolUse` hook, for deny rules and for the log `{scratch}/tools.jsonl`."""
     hook_tool_names: Mapping[str, str] = {}
     """The step's name for each tool that has another name in `tool_hook`."""
+    hook_unheld_tools: Strings = ()
+    """Prefixes of the tools in `tool_hook` that get no step, because they have no effect and report no end."""
     deny_rules: LaunchTable | None = None
     """Applies with deny rules or `requeue_safe`, to keep tool calls from bypassing `tool_hook`."""
     user_rules: LaunchTable | None = None
@@ -190,6 +192,7 @@ class OptionsTable(Schema):
             "approve_apply",
             "mentions",
             "hook_tool_names",
+            "hook_unheld_tools",
         }
         names = {name for name, value in self if value} - internal
         names |= {"project_config"} if self.ignore_project else set()

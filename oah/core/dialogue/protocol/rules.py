@@ -52,6 +52,10 @@ class ProtocolRules(Schema):
     """As in `[resume]`."""
     notice_prefixes: Strings = ()
     """Prefixes of text chunks to leave out of the reply."""
+    script_call_prefixes: Strings = ()
+    """Prefixes of the IDs of the calls that a script of the model makes. The model gets their results together."""
+    mcp_input_keys: Strings = ()
+    """The keys of a call's input that name its MCP server and tool, if the call's own name does not."""
 
     @property
     def reports_activity(self) -> bool:

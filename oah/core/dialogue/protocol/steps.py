@@ -1,11 +1,12 @@
 """Derive a turn's steps from tool call updates.
 
 The protocol does not report model calls. A model step covers each period in which no tool call is open and no
-script runs. A *script* is code with which Codex's model makes several calls, and gets their results together.
+script runs. A *script* is code with which a model makes several calls, and gets their results together.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
@@ -14,8 +15,6 @@ from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 
 SUBAGENT_FIELD = "bySubagent"
 """A client adds it to the update of a tool call that a subagent has made."""
-_SCRIPT_CALL = "exec-"
-"""Starts the ID of a call that a script makes."""
 _OUTCOMES = {"completed": StepOutcome.COMPLETED, "failed": StepOutcome.FAILED}
 _KINDS_WITH_INPUT = ("read", "edit", "search", "execute", "fetch")
 _MAX_STREAMED_CHARACTERS = 100_000
@@ -28,7 +27,9 @@ This is far more than a step stores, so that a secret near the stored text's end
 class StepLog:
     """Tracks the open calls of one turn and queues step reports."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, script_prefixes: tuple[str, ...] = (), mcp_input_keys: Sequence[str] = ()) -> None:
+        self._script_prefixes = script_prefixes
+        self._mcp_input_keys = mcp_input_keys
         self._reports: list[StepReport] = []
         self._open_tools: dict[str, dict[str, Any]] = {}
         self._outputs: dict[str, str] = {}
@@ -103,16 +104,28 @@ class StepLog:
     def _start_tool(self, call_id: str, call: Json) -> None:
         self.end_model_call(StepOutcome.COMPLETED)
         self._started_tools.add(call_id)
-        self._is_in_script |= _is_scripted(call)
+        self._is_in_script |= self._is_scripted(call)
         name = get_text(call, "name") or get_text(call, "_meta", "toolName") or get_text(call, "kind")
-        self._reports.append(StepReport(call_id, StepKind.TOOL, name or "tool", data=_describe_input(call)))
+        self._reports.append(StepReport(call_id, StepKind.TOOL, name or "tool", data=self._describe(call)))
 
     def _end_tool(self, call_id: str, outcome: StepOutcome, output: Json) -> None:
-        data = {**_describe_input(self._open_tools.pop(call_id)), **output}
+        data = {**self._describe(self._open_tools.pop(call_id)), **output}
         self._ended_tools.add(call_id)
         self._reports.append(StepReport(call_id, StepKind.TOOL, outcome=outcome, data=data))
         if not (self._open_tools or self._is_in_script):
             self._start_model_call()
+
+    def _is_scripted(self, call: Json) -> bool:
+        return get_text(call, "toolCallId").startswith(self._script_prefixes) and not call.get(SUBAGENT_FIELD)
+
+    def _describe(self, call: Json) -> Json:
+        data = dict(_describe_input(call))
+        if self._is_scripted(call):
+            data["scripted"] = True
+        names = [get_text(call, "rawInput", key) for key in self._mcp_input_keys]
+        if names and all(names):
+            data["mcp_tool"] = "__".join(["mcp", *names])
+        return data
 
     def _start_model_call(self) -> None:
         self._model_call = f"oah-model-{self.tool_count}"
@@ -122,10 +135,6 @@ class StepLog:
 def _awaits_input(call: Json) -> bool:
     """Return whether the model is still writing the call's input, which a later update brings."""
     return call.get("status") == "pending" and call.get("rawInput") == {} and call.get("kind") in _KINDS_WITH_INPUT
-
-
-def _is_scripted(call: Json) -> bool:
-    return get_text(call, "toolCallId").startswith(_SCRIPT_CALL) and not call.get(SUBAGENT_FIELD)
 
 
 def _describe_input(call: Json) -> Json:
@@ -138,8 +147,6 @@ def _describe_input(call: Json) -> Json:
     extensions = get_object(call, "_meta").values()
     if call.get(SUBAGENT_FIELD) or any(get_text(each, "parentToolUseId") for each in extensions):
         data["subagent"] = True
-    if _is_scripted(call):
-        data["scripted"] = True
     return data
 
 

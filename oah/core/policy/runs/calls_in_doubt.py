@@ -31,9 +31,7 @@ _LOCAL_TOOLS = frozenset(
 
 def acts_elsewhere(step: Step) -> bool:
     """Return whether a step is a call that can have an effect outside the session's files."""
-    name, given = step.name, step.data.get("input")
-    if name == "execute" and isinstance(given, dict) and "server" in given:  # Codex names no MCP tool.
-        name = f"mcp__{given['server']}__{given.get('tool')}"
+    name = step.data.get("mcp_tool") or step.name
     return step.kind == StepKind.TOOL and name not in _LOCAL_TOOLS and step.outcome != StepOutcome.DENIED
 
 

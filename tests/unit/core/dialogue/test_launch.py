@@ -11,6 +11,7 @@ from oah.adapters.agents.logs.expressions import compile_signal_rules
 from oah.adapters.agents.logs.tool_hook import ToolHook
 from oah.adapters.agents.profiles import load_profiles
 from oah.adapters.agents.tool_guard import describe_call
+from oah.core.dialogue.config.options import OptionsTable
 from oah.core.dialogue.config.profile import list_recommended
 from oah.core.dialogue.launch import plan_launch
 from oah.core.dialogue.screens.classify import Dialog
@@ -156,7 +157,7 @@ def test_deny_rules_see_paths_but_not_file_contents():
 )
 def test_hook_matches_continued_commands_and_lines_of_mcp_arguments(tmp_path, name, arguments, status):
     spec = SimpleNamespace(deny_patterns=("git push.*--force", r"^DROP\b"), holds_calls=False, uid=None, gid=None)
-    for file, text in ToolHook(spec, tmp_path, {}).build_files().items():
+    for file, text in ToolHook(spec, tmp_path, OptionsTable()).build_files().items():
         (tmp_path / file).write_text(text)
     call = json.dumps({"tool_name": name, "tool_input": arguments})
     env = {"OAH_SCRATCH": str(tmp_path), "PATH": "/usr/bin:/bin"}

@@ -87,9 +87,15 @@ def test_model_steps_cover_the_time_between_tool_calls() -> None:
     ]
 
 
+@pytest.mark.parametrize(("program", "name"), [("codex", "mcp__oah__wait"), ("gemini", None)])
+def test_step_names_the_mcp_tool_in_its_input_if_the_profile_says_so(program, name) -> None:
+    state = play(tool("1", "pending") | {"rawInput": {"server": "oah", "tool": "wait"}}, program=program)
+    assert state.steps.take_reports()[-1].data.get("mcp_tool") == name
+
+
 def test_model_step_starts_only_when_a_script_has_returned_its_results() -> None:
     calls = [tool(name, status) for name in ("exec-1", "exec-2") for status in ("pending", "completed")]
-    state = play(*calls)
+    state = play(*calls, program="codex")
     [_, _, *reports] = state.steps.take_reports()
     assert [(step.kind, step.data["scripted"]) for step in reports] == [("tool", True)] * 4
     state.apply({"sessionUpdate": "usage_update"})

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from oah.adapters.agents.logs.call_gate import GATE_SCRIPT, GATE_SECONDS, CallGate
+from oah.core.dialogue.config.options import OptionsTable
 from oah.files.confined import Tree
 from tests.support import eventually
 
@@ -27,7 +28,9 @@ def gate(tmp_path):
         worker.admit(SimpleNamespace(on_step=steps.append, store_steps=lambda: is_stored))
 
     steps = []
-    worker = CallGate(Tree(tmp_path, (os.getuid(), os.getgid())), {"Bash": "exec_command"})
+    worker = CallGate(
+        Tree(tmp_path, (os.getuid(), os.getgid())), OptionsTable(hook_tool_names={"Bash": "exec_command"})
+    )
     yield SimpleNamespace(hold=hold, admit=admit, steps=steps)
     for hook in hooks:
         hook.kill()
