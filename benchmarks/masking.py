@@ -1,8 +1,9 @@
-"""Measure how much masking slows a shell run that prints a large file.
+"""Measure how much masking slows a shell run that prints a large file, and a short turn of a warm shell.
 
-    python -m benchmarks.masking [--megabytes 100] [--secrets 20] [--rounds 5]
+    python -m benchmarks.masking [--megabytes 100] [--secrets 20] [--rounds 5] [--turns 100]
 
 The file is OAH's source code, with one secret per megabyte. Runs with and without the secrets alternate on one worker.
+For the short turns, the session has only had the secrets earlier.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import secrets
 import statistics
 import tempfile
 import time
+from functools import partial
 from pathlib import Path
 
 import oah
@@ -42,10 +44,24 @@ def measure(fleet: Fleet, path: Path, names: list[str]) -> tuple[float, float]:
     return times
 
 
+def measure_turns(fleet: Fleet, turns: int, former: list[str]) -> float:
+    """Return the CPU time that the worker and its children need for some warm turns, in seconds."""
+    client, worker = fleet.client, [fleet.pids["worker-1"]]
+    session = client.create_session("shell", env={name: {"secret": name} for name in former})
+    client.update_session(session, env={})
+    client.wait(client.submit(session, "true"))
+    cpu = cpu_seconds(worker)
+    for _ in range(turns):
+        client.wait(client.submit(session, "echo a short reply"))
+    cpu = cpu_seconds(worker) - cpu
+    client.close_session(session)
+    return cpu
+
+
 def main() -> None:
     """Print the median times and the median of each round's ratio."""
     parser = argparse.ArgumentParser(description=__doc__)
-    for option, default in (("--megabytes", 100), ("--secrets", 20), ("--rounds", 5)):
+    for option, default in (("--megabytes", 100), ("--secrets", 20), ("--rounds", 5), ("--turns", 100)):
         parser.add_argument(option, type=int, default=default)
     options = parser.parse_args()
     lengths = (30, 75, 24, 15, 9)  # From provider keys to passwords of 12 characters.
@@ -56,8 +72,13 @@ def main() -> None:
         for name, value in values.items():
             fleet.client.set_secret(name, value)
         rounds = [(measure(fleet, path, []), measure(fleet, path, list(values))) for _ in range(options.rounds)]
-    for index, label in enumerate(("duration", "worker CPU")):
-        pairs = [(plain[index], masked[index]) for plain, masked in rounds]
+        short = partial(measure_turns, fleet, options.turns)
+        turns = [(short([]), short(list(values))) for _ in range(options.rounds)]
+    results = {
+        label: [(plain[index], masked[index]) for plain, masked in rounds]
+        for index, label in enumerate(("duration", "worker CPU"))
+    }
+    for label, pairs in {**results, f"worker CPU for {options.turns} warm turns": turns}.items():
         before, after = map(statistics.median, zip(*pairs, strict=True))
         ratios = sorted(masked / plain for plain, masked in pairs)
         ratio = f"{statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})"

@@ -48,6 +48,13 @@ def test_budget_refuses_the_person_who_has_used_it_up(upgraded):
     assert refusal.value.code == "person_budget_exhausted"
 
 
+def test_secret_of_a_schedules_earlier_run_is_masked_in_a_run_without_it(upgraded):
+    api, manifest = upgraded
+    run = api.call("POST", "/v1/runs", {"session": stored_chat.KEYED_SESSION, "input": "cat secret"})
+    assert run["session_id"] == manifest["reminder"]["session"]
+    assert api.output(run["id"]).strip() == "*" * len(stored_chat.SECRET)
+
+
 def test_schedule_fires_in_its_conversation_with_its_own_secret(upgraded):
     api, manifest = upgraded
     run = api.call("POST", f"{SCHEDULE}/trigger")["run_id"]

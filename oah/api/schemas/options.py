@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from typing import Any, cast
 
 from oah.core.model.fields import RUN_SHAPE, SESSION_SHAPE
 from oah.core.model.repositories.repository import decode_repository
 from oah.core.model.runs.run import Run, RunStatus
 from oah.core.model.stored import Shape
-from oah.core.options import RepositoryOptions, RunOptions, SessionOptions
+from oah.core.options import McpServer, RepositoryOptions, RunOptions, SessionOptions
 
 _SESSION_OPTIONS = Shape(SessionOptions.__optional_keys__, SESSION_SHAPE.parts)
 _RUN_OPTIONS = Shape(RunOptions.__optional_keys__, RUN_SHAPE.parts)
@@ -22,14 +23,26 @@ def session_option_fields(options: SessionOptions) -> SessionOptions:
     options = cast(SessionOptions, _SESSION_OPTIONS.read(options))
     if isinstance(repository := options.get("repository"), dict):
         options = {**options, "repository": cast(RepositoryOptions, decode_repository(repository))}
-    if "mcp_servers" not in options:
-        return options
-    servers = {name: server.copy() for name, server in options["mcp_servers"].items()}
+    return {**options, "mcp_servers": _mask_servers(options["mcp_servers"])} if "mcp_servers" in options else options
+
+
+def hide_template_values(template: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a session template with only the names of its variables and headers, as a session shows them."""
+    hidden = dict(template)
+    if env := template.get("env"):
+        hidden["env"] = dict.fromkeys(env)
+    if servers := template.get("mcp_servers"):
+        hidden["mcp_servers"] = _mask_servers(servers)
+    return hidden
+
+
+def _mask_servers(stored: Mapping[str, McpServer]) -> dict[str, McpServer]:
+    servers = {name: server.copy() for name, server in stored.items()}
     for server in servers.values():
         for key in ("env", "headers"):
-            if key in server:
+            if server.get(key):
                 server[key] = dict.fromkeys(server[key], "***")
-    return {**options, "mcp_servers": servers}
+    return servers
 
 
 def run_option_fields(options: RunOptions) -> RunOptions:

@@ -173,6 +173,7 @@ class Secret(TypedDict):
     origin: Annotated[str | None, "The only place to which the value is sent; null if agents receive it."]
     key_id: Annotated[str, "Fingerprint of the key that encrypts the value."]
     readable: Annotated[bool, "Whether the API has that key."]
+    too_short: NotRequired[Annotated[bool, "In a list for a `manage` key, true if the value cannot be masked."]]
     created_at: Annotated[Timestamp, "Creation time."]
     updated_at: Annotated[Timestamp, "When the value was last set."]
     updated_by: Annotated[str, "Actor that last set the value."]

@@ -82,7 +82,8 @@ class SessionSpec(Body):
     )
     messages_from: Senders | None = Field(
         default=None,
-        description="`related` refuses agents other than the session's parents and children. Default: `workspace`.",
+        description="`workspace` accepts all agents, and `related` only the session's parents and children. "
+        "By default, an unrelated agent needs the session's rights.",
     )
     labels: dict[str, str] = Field(default_factory=dict, description="Labels to filter by.")
     metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.sessions.session import Session, guarded_secret_names, is_secret_name
-from oah.core.parsing.secret_mask import RUN_KEY_MASK, SecretMask
+from oah.core.parsing.secret_mask import MIN_SECRET_BYTES, RUN_KEY_MASK, SecretMask
 from oah.core.policy.access import admission
 from oah.core.policy.providers.proxy_routes import is_header_value, parse_origin
 from oah.errors import AgentError, Conflict, InvalidRequest
@@ -41,6 +41,12 @@ class WorkspaceSecrets:
         is_bound = origin is not None or any(each.name == name and each.origin for each in existing)
         if is_bound and not is_header_value(value.strip()):
             raise InvalidRequest("a secret with an origin is sent in an HTTP header, so it must be one line of ASCII")
+        if not (is_bound or _is_maskable(value)):
+            raise InvalidRequest(
+                f"the value of {name} has fewer than {MIN_SECRET_BYTES} bytes, so it could not be masked in output",
+                code="secret_too_short",
+                hint="choose a longer value, bind it to an origin, or pass it as a plain variable if it is not secret",
+            )
         if sum(each.name != name for each in existing) >= MAX_SECRETS:
             raise Conflict(f"a workspace can store at most {MAX_SECRETS} secrets", code="too_many_secrets")
         # A process with the wrong key must not replace a value with one that the workers cannot read.
@@ -54,6 +60,13 @@ class WorkspaceSecrets:
         return self._store.reencrypt_secrets(
             lambda secret: cipher.encrypt(secret.workspace_id, secret.name, cipher.decrypt(secret)), by=by
         )
+
+    def is_guarded(self, secret: SecretSummary) -> bool:
+        """Return False if agents get a value that is too short to mask. Releases before 0.12.0 stored those."""
+        with suppress(Conflict):
+            found = None if secret.origin else self._decrypt(secret.workspace_id, secret.name)
+            return found is None or _is_maskable(found.value)
+        return True
 
     def key_ids(self) -> frozenset[str]:
         """Return the IDs of the keys with which this process can decrypt secrets."""
@@ -92,6 +105,10 @@ class WorkspaceSecrets:
     def _decrypt(self, workspace_id: WorkspaceId, name: str) -> ResolvedSecret | None:
         secret = self._store.find_secret(workspace_id, name)
         return None if secret is None else ResolvedSecret(name, self._cipher.decrypt(secret), secret.origin)
+
+
+def _is_maskable(value: str) -> bool:
+    return len(value.encode()) >= MIN_SECRET_BYTES
 
 
 def validate_secret_name(name: str) -> str:

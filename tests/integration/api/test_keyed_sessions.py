@@ -119,7 +119,7 @@ def test_settings_that_the_open_session_lacks_give_a_warning(client, ticket):
     for _ in range(2):
         client.submit(KeyedSession(ticket.key, "shell", **options), "x")
     with pytest.warns(ApiWarning, match="keeps its own agent, env, permissions, repository;"):
-        client.submit(KeyedSession(ticket.key, "exec", env={"A": "2"}, permissions="ask", repository="blog"), "x")
+        client.submit(KeyedSession(ticket.key, "exec", env={"A": "2"}, permissions="all", repository="blog"), "x")
 
 
 def test_invalid_run_creates_no_session(client, ticket):
@@ -187,7 +187,8 @@ def test_update_of_a_busy_session_waits_for_its_run(shared_api, client, ticket):
     updated = KeyedSession(ticket.key, update=True, env={"TOKEN": "hunter2"})
     client.submit(updated, "y")
     active = shared_api.start(first["session_id"])
-    steered = client.steer(updated, "z")
+    with pytest.warns(ApiWarning, match="has other settings, so the text waits"):
+        steered = client.steer(updated, "z")
     assert (steered["delivery"], client.session(first["session_id"])["env"]) == ("queued", {})
     assert "hunter2" not in str(client.runs(session=first["session_id"]))
     shared_api.settle(active)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
@@ -105,3 +106,36 @@ def test_cli_manages_schedules(api: Deployment, monkeypatch: pytest.MonkeyPatch)
     assert len(json.loads(call("preview", "0 */2 * * *", "--count", "2", "--json"))["times"]) == 2
     assert "is deleted" in call("delete", "nightly")
     call("show", "nightly", code=3)
+
+
+def test_only_a_key_that_can_change_a_schedule_sees_its_values(api: Deployment) -> None:
+    server = {"url": "https://crm.example.test", "headers": {"Authorization": "Bearer hunter2"}}
+    session = {"agent": "shell", "env": {"DB_URL": "hunter2"}, "mcp_servers": {"crm": server}}
+    api.client().create_schedule("daily", "@daily", run={"input": "true"}, session=session)
+    assert api.client("runner").schedule("daily")["session"] == session
+    for shown in (api.client("reader").schedule("daily"), *api.client("reader").schedules()):
+        assert "hunter2" not in str(shown)
+        assert shown["session"]["env"] == {"DB_URL": None}
+        assert shown["session"]["mcp_servers"]["crm"]["headers"] == {"Authorization": "***"}
+
+
+def test_cli_update_replaces_the_servers_and_the_schema_that_it_names(api: Deployment, tmp_path: Path) -> None:
+    session = {"agent": "shell", "env": {"A": "1"}, "mcp_servers": {"payroll": {"command": "payroll"}}}
+    run = {"input": "true", "output_schema": {"type": "object", "required": ["total"]}}
+    api.client().create_schedule("daily", "@daily", run=run, session=session)
+    (tmp_path / "servers.json").write_text('{"mcpServers": {"wiki": {"command": "wiki"}}}')
+    (tmp_path / "schema.json").write_text('{"type": "object"}')
+    options = [
+        "--mcp-servers",
+        f"{tmp_path}/servers.json",
+        "--output-schema",
+        f"{tmp_path}/schema.json",
+        "--env",
+        "B=2",
+    ]
+    words = ["--url", api.url, "schedule", "update", "daily", *options]
+    result = CliRunner().invoke(oah, words, env={"OAH_API_KEY": api.secrets["runner"]})
+    assert result.exit_code == 0, result.output
+    stored = api.client().schedule("daily")
+    assert (list(stored["session"]["mcp_servers"]), stored["session"]["env"]) == (["wiki"], {"A": "1", "B": "2"})
+    assert stored["run"]["output_schema"] == {"type": "object"}

@@ -54,7 +54,7 @@ def test_command_reads_the_value_from_standard_input(api):
     for text, value in (("\ufeffone token \r\n", "one token"), ("line 1\n line 2\n", "line 1\n line 2\n")):
         assert command(api, "secret", "set", "TOKEN", text=text).exit_code == 0
         assert read(api) == value
-    assert "not masked" in command(api, "secret", "set", "PIN", text="1234").stderr
+    assert "could not be masked" in command(api, "secret", "set", "PIN", text="1234").stderr
 
 
 def test_encryption_key_is_rotated(apis, tmp_path):
@@ -73,7 +73,7 @@ def test_missing_or_wrong_key_destroys_nothing(api, tmp_path):
     original = path.read_text()
     for key, code in (("", "secrets_key_missing"), ("short", "secrets_key_wrong"), (NEW_KEY, "secrets_key_wrong")):
         path.write_text(key)
-        for action in (lambda: read(api), lambda: admin.set_secret("TOKEN", "other"), admin.reencrypt_secrets):
+        for action in (lambda: read(api), lambda: admin.set_secret("TOKEN", "another value"), admin.reencrypt_secrets):
             with pytest.raises((AgentError, Conflict)) as refused:
                 action()
             assert refused.value.code == code

@@ -44,14 +44,6 @@ def test_each_run_gets_the_settings_of_its_own_request(site):
     assert seen == [("Old.", "all", True), ("New.", "read_only", False), ("Old.", "all", True), ("Old.", "all", False)]
 
 
-def test_run_warns_if_it_has_more_rights_than_requested(site):
-    assert site.result(submit(site, permissions="all"))["warnings"] == []
-    with pytest.warns(ApiWarning, match="submit with `update`"):
-        run = submit(site, permissions="read_only")
-    [warning] = site.result(run)["warnings"]
-    assert "more rights than its request asked for" in warning
-
-
 def write(name, result):
     def act(turn):
         Path(turn.spec.cwd, name).write_text("x")

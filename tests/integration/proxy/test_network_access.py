@@ -132,9 +132,9 @@ def test_fork_of_a_child_session_does_not_allow_the_base_url_that_an_agent_chose
     parts = {"clock": site.context.clock, "ids": site.context.ids, "agents": None, "rules": AdmissionRules()}
     child, _ = scope.create_session(SessionSpec.parse({"allowed_hosts": []}), None, **parts)
     ids = SimpleNamespace(new=lambda kind: "fork")
-    fork, _ = ForkSession(sessions=site.store.sessions, runs=None, snapshots=None, uploads=None, ids=ids)(
-        child, None, None
-    )
+    fork, _ = ForkSession(
+        sessions=site.store.sessions, runs=None, snapshots=None, uploads=None, ids=ids, limit=lambda each: each
+    )(child, None, None)
     site.driver.submit(fork.id)
     started = site.driver.start(fork.id)
     env = ProxiedEnvironment({"BASE": "https://c.test"}, RUN_KEY_MASK)

@@ -132,6 +132,7 @@ class MovingSession:
             uploads=None,
             snapshots=BlobSnapshots(self.blobs, 0),
             ids=SimpleNamespace(new=lambda prefix: session_id),
+            limit=lambda session: session,
         )(self.session, None, None)
         return fork
 

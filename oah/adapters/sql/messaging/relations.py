@@ -7,6 +7,7 @@ is *held*: it causes no wake, and waits for the session's next run.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, func, select, true
@@ -16,13 +17,14 @@ from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.transaction import pick_columns
 from oah.adapters.sql.runs.children import CASCADING_STOP_REASONS
 from oah.adapters.sql.runs.runs import load_runs
-from oah.adapters.sql.runs.session_settings import may_join_active_run
+from oah.adapters.sql.runs.session_settings import SELECT_ACTING_SESSION, acting_session_from_row, may_join_active_run
 from oah.adapters.sql.schema.messaging import agent_messages
 from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.messaging.message import Sender
 from oah.core.model.runs.run import Run, RunKind, RunStatus
 from oah.core.model.sessions.delegation import MAX_MESSAGES, find_lead, get_name, read_delegated
 from oah.core.model.sessions.session import Session
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.messaging.relations import find_covering_run, require_reach
 from oah.core.policy.runs.children import MAX_TREE_DEPTH
 from oah.errors import Conflict
@@ -34,17 +36,18 @@ NOT_HELD = agent_messages.c.reason.is_distinct_from(HELD)
 _SENDER_NAME = agent_messages.c.sender["name"].as_string()
 
 
-def admit_sender(connection: Connection, sender: Sender, recipient: Session) -> dict[str, Any]:
+def admit_sender(connection: Connection, sender: Sender, recipient: Session, rules: AdmissionRules) -> dict[str, Any]:
     """Check that a sender may message the recipient, and return the extra fields to store with the sender.
 
     Those are the run that covers the message and, between a lead and its children, the sender's name. Raises Forbidden,
     or Conflict `message_loop`.
     """
-    origin = None if sender.session_id is None else find_session(connection, sender.session_id)
+    origin = None if sender.session_id is None else _find_acting_session(connection, sender.session_id)
     if origin is None:
         return {}
     lineage = _read_lineage(connection, recipient)
-    require_reach(_read_lineage(connection, origin), lineage)
+    is_answer = partial(_has_messaged, connection, recipient, origin)
+    require_reach(_read_lineage(connection, origin), lineage, rules, is_answer=is_answer)
     covering = find_covering_run(_read_line(connection, sender.run_id), lineage)
     fields = {} if covering is None else {COVERED_BY: covering}
     if find_lead(origin) is None or find_lead(origin) != find_lead(recipient):
@@ -96,13 +99,24 @@ def find_session(connection: Connection, session_id: object) -> Session | None:
     return None if row is None else session_from_row(row)
 
 
+def _find_acting_session(connection: Connection, session_id: object) -> Session | None:
+    row = connection.execute(SELECT_ACTING_SESSION.where(sessions.c.id == session_id)).first()
+    return None if row is None else acting_session_from_row(row)
+
+
+def _has_messaged(connection: Connection, sender: Session, recipient: Session) -> bool:
+    c = agent_messages.c
+    found = select(c.message_id).where(c.session_id == recipient.id, c.sender["session_id"].as_string() == sender.id)
+    return connection.execute(found.limit(1)).first() is not None
+
+
 def _read_lineage(connection: Connection, session: Session) -> list[Session]:
     lineage = [session]
     while (run_id := lineage[-1].parent_run_id) is not None:
         delegated = read_delegated(lineage[-1])
         creator = select(runs.c.session_id).where(runs.c.id == run_id).scalar_subquery()
         if (
-            parent := find_session(connection, delegated["lead"] if delegated else creator)
+            parent := _find_acting_session(connection, delegated["lead"] if delegated else creator)
         ) is None:  # Retention has deleted it.
             break
         lineage.append(parent)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 import click
 
 from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_list
-from oah.cli.errors import print_warning
 from oah.cli.parsing.arguments import read_credential, workspace_option
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
@@ -43,14 +42,10 @@ def set_(connection: Connection, /, name: str, *, origin: str | None, workspace:
     The value comes from standard input or a hidden prompt. Sessions get it with their next run. A new value keeps
     the secret's origin.
     """
-    from oah.core.parsing.secret_mask import MIN_SECRET_BYTES
-
     if "=" in name or click.get_current_context().args:
         raise click.UsageError("pass only the name, and give the value on standard input or at the prompt")
     value = read_credential(f"Value of {name}")
     stored = connection.client.set_secret(name, value, workspace=workspace, origin=origin)
-    if len(value.encode()) < MIN_SECRET_BYTES:
-        print_warning(f"the value has fewer than {MIN_SECRET_BYTES} bytes, so it is not masked in output")
     if as_json:
         emit_json(stored)
     else:

@@ -12,7 +12,11 @@ from oah.core.model.changes.change import CHANGE_METADATA_KEY, Ceiling, Change, 
 from oah.core.model.repositories.repository import SESSION_PLACEHOLDER
 from oah.core.model.runs.run import RunClass
 from oah.core.model.watches.watch import MAX_AUTOMATIC_TURNS
+from oah.core.policy.access.admission import AdmissionRules
+from oah.core.policy.delegation.inheritance import AGENT_ARGUMENTS
 from oah.core.policy.runs.retry import UNATTENDED_RETRIES
+from oah.core.policy.sessions.defaults import AGENT_FIELDS
+from oah.core.policy.sessions.rights import find_supported_level
 from oah.errors import InvalidRequest
 
 _METERED_LIMITS = ("max_cost_usd", "max_tokens")
@@ -56,14 +60,26 @@ def _contains_in_order(text: str, parts: Sequence[str]) -> bool:
     return True
 
 
-def inherit(change: Change | None, session: Mapping[str, Any], run: Mapping[str, Any]) -> tuple[Any, Any]:
-    """Complete a start's options with those of the last one. Another agent inherits only the repository's options."""
+def inherit(
+    change: Change | None, session: Mapping[str, Any], run: Mapping[str, Any], rules: AdmissionRules
+) -> tuple[Any, Any]:
+    """Complete a start's options with those of the last one."""
     if change is None:
         return session, run
     earlier = change.session
-    if session.get("agent", earlier.get("agent")) != earlier.get("agent"):
-        earlier = {name: value for name, value in earlier.items() if name in ("repository", *_DESCRIPTIVE)}
+    if (agent := session.get("agent", earlier.get("agent"))) != earlier.get("agent"):
+        earlier = _adapt_to_agent(earlier, agent, rules)
     return _merge(earlier, session), _merge(change.run, run)
+
+
+def _adapt_to_agent(earlier: Mapping[str, Any], agent: str, rules: AdmissionRules) -> dict[str, Any]:
+    """Drop the options that belong to the earlier agent. The permission level stays, unless a script has none."""
+    kept = {name: value for name, value in earlier.items() if name not in AGENT_FIELDS}
+    if "env" in kept:
+        kept["env"] = {name: value for name, value in kept["env"].items() if name != AGENT_ARGUMENTS}
+    if (level := earlier.get("permissions")) and find_supported_level(agent, "all", rules):
+        kept["permissions"] = find_supported_level(agent, level, rules) or level
+    return kept
 
 
 def keep_for_later(request: StartRequest) -> Change:

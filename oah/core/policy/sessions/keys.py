@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import partial
-from typing import Any, Literal, get_args
+from typing import Any, get_args
 
 from oah.core.model.fields import SETTINGS
 from oah.core.model.runs.run import RunError
-from oah.core.model.sessions.session import Description, Session
+from oah.core.model.sessions.session import Description, EnvValue, Session
 from oah.core.model.stored import pick
 from oah.core.options import Permissions
 from oah.core.policy.access.admission import AdmissionRules
-from oah.core.policy.isolation import hosts
 from oah.core.policy.sessions.defaults import is_for_other_agent
-from oah.core.policy.sessions.settings import apply_columns, describe_for_audit, find_level, read_settings
+from oah.core.policy.sessions.rights import RESTRICTIONS, apply_named_restrictions, derive_settings, list_excess_rights
+from oah.core.policy.sessions.settings import apply_columns, describe_for_audit, read_settings
 from oah.core.specs.session import SessionSpec
 from oah.errors import Conflict
 
@@ -68,7 +66,7 @@ def explain_gained_rights(changes: Sequence[Mapping[str, Any]], session: Session
 
     The audit log has no values of variables and servers. They count if they were changed at all and are still others.
     """
-    earliest = {name: each[name] for each in reversed(changes) for name in EXCESS_RIGHTS if name in each}
+    earliest = {name: each[name] for each in reversed(changes) for name in RESTRICTIONS if name in each}
     present = read_settings(session)
     names = [
         name
@@ -110,78 +108,35 @@ def choose_level(
     return min((each for each in levels if each and _LEVELS.index(each) < builtin), key=_LEVELS.index, default=None)
 
 
-def limit_default_level(spec: SessionSpec, settings: Session, session: Session, rules: AdmissionRules) -> Session:
-    """Return a schedule's `settings`, with the session's level if the schedule names none and the default is higher."""
-    own = find_level(session, rules)
-    if spec.permissions is not None or _LEVELS.index(find_level(settings, rules)) <= _LEVELS.index(own):
-        return settings
-    return apply_columns(settings, {"options": {"permissions": own}})
+def keep_omitted_restrictions(
+    spec: SessionSpec, settings: Session, session: Session, rules: AdmissionRules, *, provider: Mapping[str, EnvValue]
+) -> Session:
+    """Return a schedule's `settings`, within each restriction of its session that the schedule does not name.
+
+    The session's instructions stay in the same way. The run keeps the variables in `provider`, because its model's key
+    may come from the workspace's defaults.
+    """
+    limit = apply_columns(session, {"env": {**session.env, **provider}})
+    derived = derive_settings(settings, apply_named_restrictions(limit, spec), rules)
+    if spec.instructions is not None or "instructions" not in session.options:
+        return derived
+    return apply_columns(derived, {"options": {"instructions": session.options["instructions"]}})
 
 
-def explain_excess_rights(spec: SessionSpec, session: Session, rules: AdmissionRules) -> str | None:
-    """Return the warning for a run whose session allows more than its request has asked for."""
-    names = [name for name, exceeds in EXCESS_RIGHTS.items() if exceeds(spec, session, rules)]
-    if not names:
+def find_missing_restriction(spec: SessionSpec, rules: AdmissionRules, session: Session) -> Conflict | None:
+    """Return the refusal of a request without `update` if it names a restriction that the session lacks."""
+    if not (names := list_excess_rights(session, apply_named_restrictions(session, spec), rules)):
         return None
-    return (
-        f"the run had more rights than its request asked for, because the key's open session kept its own "
-        f"{', '.join(names)}; submit with `update` to apply the request's settings"
+    return Conflict(
+        f"the key's open session {session.id} allows more than the request's {', '.join(names)}",
+        code="session_rights_exceeded",
+        hint="submit with `update` to apply the request's settings, or omit them to use the session's",
     )
 
 
-def _has_higher_level(spec: SessionSpec, session: Session, rules: AdmissionRules) -> bool:
-    return spec.permissions is not None and _LEVELS.index(find_level(session, rules)) > _LEVELS.index(spec.permissions)
-
-
-def _reaches_more_hosts(spec: SessionSpec, session: Session, _: AdmissionRules) -> bool:
-    own = session.options.get("allowed_hosts")
-    if spec.allowed_hosts is None:
-        return False
-    requested = hosts.expand(spec.allowed_hosts)
-    return own is None or not all(hosts.allows(requested, *each) for each in hosts.expand(own))
-
-
-def _has_higher_limit(
-    name: Literal["max_memory_bytes", "max_processes"], spec: SessionSpec, session: Session, _: AdmissionRules
-) -> bool:
-    requested = spec.options.get(name)
-    return requested is not None and session.options.get(name, math.inf) > requested
-
-
-def _has_more_servers(spec: SessionSpec, session: Session, _: AdmissionRules) -> bool:
-    own = session.options.get("mcp_servers", {})
-    return "mcp_servers" in spec.model_fields_set and not own.keys() <= spec.mcp_servers.keys()
-
-
-def _has_other_secret(spec: SessionSpec, session: Session, _: AdmissionRules) -> bool:
-    """Return whether the session has a secret in a variable for which the request asks for another value.
-
-    Variables that the request omits do not count, because they may come from the workspace's defaults.
-    """
-    requested = spec.environment
-    return any(not isinstance(own, str) and own != requested.get(name, own) for name, own in session.env.items())
-
-
-def _loads_checkout(spec: SessionSpec, session: Session, _: AdmissionRules) -> bool:
-    own = session.options.get("project_config", "checkout")
-    return spec.project_config not in (None, "checkout") and own not in (spec.project_config, "none")
-
-
-def _accepts_more_senders(spec: SessionSpec, session: Session, _: AdmissionRules) -> bool:
-    return spec.messages_from == "related" and session.options.get("messages_from") != "related"
-
-
-EXCESS_RIGHTS: Mapping[str, Callable[[SessionSpec, Session, AdmissionRules], bool]] = {
-    "permissions": _has_higher_level,
-    "allowed_hosts": _reaches_more_hosts,
-    "env": _has_other_secret,
-    "mcp_servers": _has_more_servers,
-    "project_config": _loads_checkout,
-    "max_memory_bytes": partial(_has_higher_limit, "max_memory_bytes"),
-    "max_processes": partial(_has_higher_limit, "max_processes"),
-    "messages_from": _accepts_more_senders,
-}
-"""For each setting that grants access, whether a session has more of it than a request has asked for."""
+def names_restriction(spec: SessionSpec) -> bool:
+    """Return whether `find_missing_restriction` can refuse a request."""
+    return not spec.model_fields_set.isdisjoint(RESTRICTIONS)
 
 
 def advise_rewind(error: RunError, session: Session) -> RunError:

@@ -3,6 +3,7 @@
 import pytest
 
 from oah.core.model.changes.change import CHANGE_METADATA_KEY, Ceiling, Change, RunOrigin, StartRequest
+from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.changes.requests import (
     build_run_fields,
     find_ceiling,
@@ -39,18 +40,20 @@ def test_pattern_without_a_match_is_refused_unless_the_selection_is_lenient():
 @pytest.mark.parametrize(
     ("given", "expected"),
     [
-        ({}, {"agent": "coder", "model": "large", "repository": {"base": "main"}}),
+        ({}, {"agent": "coder", "model": "large", "permissions": "ask", "repository": {"base": "main"}}),
         (
             {"agent": "coder", "repository": {"check": "true"}},
-            {"agent": "coder", "model": "large", "repository": {"base": "main", "check": "true"}},
+            {"agent": "coder", "model": "large", "permissions": "ask", "repository": {"base": "main", "check": "true"}},
         ),
+        ({"agent": "other"}, {"agent": "other", "permissions": "ask", "repository": {"base": "main"}}),
         ({"agent": "shell"}, {"agent": "shell", "repository": {"base": "main"}}),
     ],
 )
 def test_later_start_inherits_the_options_that_suit_its_agent(given, expected):
-    earlier = {"agent": "coder", "model": "large", "repository": {"base": "main"}}
+    earlier = {"agent": "coder", "model": "large", "permissions": "ask", "repository": {"base": "main"}}
     change = Change(workspace_id="default", name="py313", session=earlier, run={"max_cost_usd": 2})
-    assert inherit(change, given, {"input": "again"}) == (expected, {"max_cost_usd": 2, "input": "again"})
+    rules = AdmissionRules(agent_options={"shell": frozenset()})
+    assert inherit(change, given, {"input": "again"}, rules) == (expected, {"max_cost_usd": 2, "input": "again"})
 
 
 def test_request_to_publish_is_not_inherited():

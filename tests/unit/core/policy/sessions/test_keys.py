@@ -1,4 +1,4 @@
-"""Warnings and advice for the sessions that a key names."""
+"""Refusals and advice for the sessions that a key names."""
 
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -6,11 +6,10 @@ from datetime import UTC, datetime
 import pytest
 
 from oah.core.model.dispatch.lane import Lane
-from oah.core.model.fields import SETTINGS
 from oah.core.model.runs.run import RunError
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.access.admission import AdmissionRules
-from oah.core.policy.sessions.keys import EXCESS_RIGHTS, advise_rewind, explain_excess_rights
+from oah.core.policy.sessions.keys import advise_rewind, find_missing_restriction
 from oah.core.specs.session import SessionSpec
 
 RULES = AdmissionRules(default_permissions={"coder": "ask"})
@@ -32,17 +31,12 @@ NARROW_AND_WIDE = [
 
 def explain(name, requested, own):
     stored = {"env": own} if name == "env" else {"options": {} if own is None else {name: own}}
-    return explain_excess_rights(SessionSpec.parse({name: requested}), replace(SESSION, **stored), RULES)
-
-
-def test_every_setting_is_known_to_grant_access_or_not():
-    assert EXCESS_RIGHTS.keys() == {case[0] for case in NARROW_AND_WIDE}
-    assert EXCESS_RIGHTS.keys() | {"model", "effort", "instructions"} == set(SETTINGS)
+    return find_missing_restriction(SessionSpec.parse({name: requested}), RULES, replace(SESSION, **stored))
 
 
 @pytest.mark.parametrize(("name", "narrow", "wide"), NARROW_AND_WIDE)
-def test_only_a_session_with_more_rights_than_requested_gives_a_warning(name, narrow, wide):
-    assert f"kept its own {name};" in explain(name, narrow, wide)
+def test_only_a_session_with_more_rights_than_requested_is_refused(name, narrow, wide):
+    assert explain(name, narrow, wide).message.endswith(f"request's {name}")
     assert explain(name, narrow, narrow) is None
     assert explain(name, wide, narrow) is None
 
