@@ -54,15 +54,16 @@ def test_webhook_delivery_survives_process_kills(start_fleet: Callable[..., Flee
     webhook, secret = made["id"], made["secret"]
     session = fleet.client.create_session("noop")["id"]
 
-    sender = performer(fleet)
+    killed = []
 
     def kill_sender(handler):
-        os.kill(sender, signal.SIGKILL)
+        killed.append(performer(fleet))
+        os.kill(killed[0], signal.SIGKILL)
         receiver.silence(handler)
 
     receiver.answers = [kill_sender, status(500), status(204)]
     first = fleet.client.submit(session, "one")["id"]
-    eventually(lambda: not processes.alive(sender), within=60, description="the first try to kill its sender")
+    eventually(lambda: killed and not processes.alive(killed[0]), within=60, description="the sender's end")
     fleet.kill(API)
     fleet.restart(API)
     fleet.wait_ready()
