@@ -6,7 +6,7 @@ import re
 from datetime import timedelta
 from typing import Annotated, Any, Self
 
-from fastapi import Path, Query
+from fastapi import Header, Path, Query
 from pydantic import AfterValidator, AwareDatetime, Field, ValidationError, model_validator
 
 from oah.core.model.access.workspace import Scope
@@ -66,6 +66,7 @@ def split_names(values: list[str] | None) -> list[str]:
     return [normalize_name(name) for value in values or () for name in value.split(",")]
 
 
+IdempotencyKey = Annotated[str | None, Header(alias="Idempotency-Key")]
 PathId = Annotated[str, Path(), AfterValidator(validate_id)]
 Cursor = Annotated[str | None, Query(), AfterValidator(_validate_cursor)]
 Filter = Annotated[str | None, Query(), AfterValidator(_validate_filter)]

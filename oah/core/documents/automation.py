@@ -1,8 +1,8 @@
 """Response documents for schedules, watched repositories and webhooks."""
 
-from typing import Annotated, Any, Literal, TypedDict
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
-from oah.core.documents.scalars import Timestamp
+from oah.core.documents.scalars import RunStatus, Timestamp
 
 
 class Schedule(TypedDict):
@@ -41,6 +41,7 @@ class Firing(TypedDict):
     fire_at: Annotated[Timestamp, "Scheduled time."]
     outcome: Annotated[Literal["submitted", "skipped", "missed", "refused", "triggered"], "Result of the firing."]
     run_id: Annotated[str | None, "The submitted run."]
+    run_status: NotRequired[Annotated[RunStatus, "Present status of that run. Only a schedule's history has it."]]
     detail: Annotated[str | None, "Explanation of the result."]
     at: Annotated[Timestamp, "When it was processed."]
 

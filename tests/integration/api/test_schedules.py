@@ -43,6 +43,18 @@ def test_schedule_lifecycle(api: Deployment) -> None:
         assert {f"schedule.{action}" for action in ("created", "changed", "triggered", "deleted")} <= set(actions)
 
 
+def test_repeated_trigger_starts_one_run_and_the_history_has_its_status(api: Deployment) -> None:
+    with api.http("runner") as http:
+        http.post("/v1/schedules", json={"name": "s", "cron": "@yearly", "session": {"agent": "shell"}, "run": RUN})
+        keys = ("first", "first", "second")
+        runs = [http.post("/v1/schedules/s/trigger", headers={"Idempotency-Key": key}).json()["run_id"] for key in keys]
+        assert runs[0] == runs[1] != runs[2]
+        assert len(http.get("/v1/sessions").json()["items"]) == 2
+        http.post(f"/v1/runs/{runs[0]}/cancel")
+        history = http.get("/v1/schedules/s/firings").json()["items"]
+        assert {each["run_id"]: each["run_status"] for each in history} == {runs[0]: "cancelled", runs[2]: "queued"}
+
+
 @pytest.mark.parametrize(
     ("change", "status", "code"),
     [

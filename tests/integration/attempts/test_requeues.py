@@ -80,6 +80,14 @@ def test_restart_has_the_original_files_and_keeps_the_later_ones(site, earlier):
     assert site.client.download_file(site.session, "log") == b"line\n"
 
 
+def test_repeated_restart_with_one_key_starts_one_run(site):
+    site.result(run := site.submit())
+    request = {"body": {"start": "original"}, "headers": {"idempotency-key": "once"}}
+    first, second = (site.client._fetch(dict, "POST", f"/v1/runs/{run}/requeue", **request) for _ in range(2))
+    assert (first["id"], first["session_id"]) == (second["id"], second["session_id"])
+    assert (len(list(site.client.sessions())), len(list(site.client.audit(action="run.requeued")))) == (2, 1)
+
+
 def test_restart_is_refused_if_the_original_files_were_not_saved(site):
     site.start_worker()
     site.agent.will(APPEND, [APPEND, lambda _: site.worker.blobs.off()], lambda _: site.worker.blobs.on())

@@ -92,6 +92,13 @@ def test_waiting_run_is_cancelled_without_an_answer(site):
     assert (site.result(run)["status"], len(site.agent.turns)) == ("cancelled", 1)
 
 
+def test_wait_after_a_drain_leaves_out_the_time_that_the_run_has_worked(site):
+    run, _ = hold_in(site, "turn")
+    started_at = site.client.run(run)["started_at"]
+    site.worker.drain()
+    assert site.client.run(run)["queued_at"] >= started_at > site.client.run(run)["created_at"]
+
+
 def test_drain_can_fail_the_run_and_still_saves_its_files(site):
     site.agent.will([EDIT, hold])
     run = site.submit()

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import datetime
+from typing import Any
 
-from sqlalchemy import Connection, RowMapping, delete, select, text, update
+from sqlalchemy import Connection, RowMapping, Select, delete, select, text, update
 
 from oah.adapters.sql.changes import put_firing
 from oah.adapters.sql.columns import now
@@ -20,7 +21,9 @@ from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schedules.definitions import audit_schedule, schedule_from_row
 from oah.adapters.sql.schema.fleet import FIRING, schedule_firings, schedules
+from oah.adapters.sql.schema.runs import runs
 from oah.core.model.ids import RunId
+from oah.core.model.runs.run import RunStatus
 from oah.core.model.runs.schedule import WITH_RUN, Firing, FiringOutcome, Schedule, build_refused_firing
 from oah.errors import NotFound, RequestError
 from oah.ports.store.changes import DueChange
@@ -32,12 +35,7 @@ class FiringRepository(Repository):
     """Repository for schedule firings. Implements `FiringStore`, which documents the methods."""
 
     def firings(self, schedule_id: str, *, limit: int = 100) -> list[Firing]:
-        statement = (
-            select(schedule_firings)
-            .where(schedule_firings.c.schedule_id == schedule_id)
-            .order_by(schedule_firings.c.fire_at.desc())
-            .limit(limit)
-        )
+        statement = _select_firings(schedule_id).order_by(schedule_firings.c.fire_at.desc()).limit(limit)
         with self._database.read() as connection:
             return decode_readable(_firing_from_row, connection.execute(statement).mappings())
 
@@ -105,26 +103,34 @@ class FiringRepository(Repository):
             _trim_history(connection, schedule, keep)
             return FireResult(firings=firings, accepted=accepted)
 
-    def trigger(self, schedule: Schedule, due: DueRun, *, limits: SubmitLimits, by: str) -> AcceptedRun:
-        # The schedule is locked, so that a concurrent delete leaves no orphaned firing.
+    def trigger(
+        self, schedule: Schedule, due: DueRun | DueChange, *, limits: SubmitLimits, by: str, key: str | None = None
+    ) -> FireResult:
+        # The schedule is locked, so that a concurrent delete leaves no orphaned firing, and a key is used once.
         with self._transaction() as transaction:
-            _lock_schedule(transaction.connection, schedule)
-            result = _submit_due_run(transaction, due, limits)
-            if isinstance(result, RequestError):
-                raise result
-            _insert_firing(
-                transaction, _build_firing(schedule, due.fire_at, FiringOutcome.TRIGGERED, result, detail=by)
-            )
-            audit_schedule(transaction.connection, schedule, by, "triggered", run_id=result.run.id)
-            return result
+            connection = transaction.connection
+            _lock_schedule(connection, schedule)
+            same_key = _select_firings(schedule.id).where(schedule_firings.c.idempotency_key == key)
+            if key is not None and (earlier := connection.execute(same_key).mappings().first()) is not None:
+                return FireResult(firings=[_firing_from_row(earlier)], accepted=None)
+            accepted = None
+            if isinstance(due, DueChange):
+                firing = _start_change(transaction, due, FiringOutcome.TRIGGERED)
+            else:
+                result = _submit_due_run(transaction, due, limits)
+                if isinstance(result, RequestError):
+                    raise result
+                accepted = result
+                firing = _build_firing(schedule, due.fire_at, FiringOutcome.TRIGGERED, accepted, detail=by)
+            _insert_firing(transaction, firing, key)
+            details = {} if firing.run_id is None else {"run_id": firing.run_id}
+            audit_schedule(connection, schedule, by, "triggered", **details)
+            return FireResult(firings=[firing], accepted=accepted)
 
-    def trigger_change(self, schedule: Schedule, due: DueChange, *, by: str) -> Firing:
-        with self._transaction() as transaction:
-            _lock_schedule(transaction.connection, schedule)
-            firing = _start_change(transaction, due, FiringOutcome.TRIGGERED)
-            _insert_firing(transaction, firing)
-            audit_schedule(transaction.connection, schedule, by, "triggered")
-            return firing
+
+def _select_firings(schedule_id: str) -> Select[Any]:
+    run_status = select(runs.c.status).where(runs.c.id == schedule_firings.c.run_id).scalar_subquery()
+    return select(schedule_firings, run_status.label("run_status")).where(schedule_firings.c.schedule_id == schedule_id)
 
 
 def _lock_schedule(connection: Connection, schedule: Schedule) -> None:
@@ -180,7 +186,7 @@ def _has_fired(connection: Connection, schedule: Schedule, fire_at: datetime) ->
     return connection.execute(select(schedule_firings.c.fire_at).where(*conditions)).first() is not None
 
 
-def _insert_firing(transaction: Transaction, firing: Firing) -> None:
+def _insert_firing(transaction: Transaction, firing: Firing, key: str | None = None) -> None:
     transaction.insert_or_ignore(
         schedule_firings,
         schedule_id=firing.schedule_id,
@@ -189,6 +195,7 @@ def _insert_firing(transaction: Transaction, firing: Firing) -> None:
         outcome=firing.outcome.value,
         run_id=firing.run_id,
         detail=sanitize_optional_text(firing.detail),
+        idempotency_key=key,
     )
 
 
@@ -233,5 +240,6 @@ def _firing_from_row(row: RowMapping) -> Firing:
         at=to_optional_datetime(row["at"]),
         outcome=FiringOutcome(row["outcome"]),
         run_id=None if row["run_id"] is None else RunId(row["run_id"]),
+        run_status=None if row["run_status"] is None else RunStatus(row["run_status"]),
         detail=row["detail"],
     )

@@ -148,6 +148,7 @@ schedule_firings = Table(
     Column("outcome", Text, nullable=False),
     Column("run_id", Text),
     Column("detail", Text),
+    Column("idempotency_key", Text),
     PrimaryKeyConstraint("schedule_id", "fire_at"),
     Index("ix_schedule_firings_at", "at"),
 )
