@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import test from "node:test";
-import { addEvent, findCommand, findEdits, interleave } from "../../../oah/api/console/static/lib/turns.js";
+import { addEvent, findCommand, findEdits, interleave, stepState } from "../../../oah/api/console/static/lib/turns.js";
 
 const say = (text) => ({ type: "run.output", data: { text } });
 const call = (step) => ({ type: "run.step_started", data: { step, kind: "tool" } });
@@ -25,8 +25,31 @@ test("steps remain after their events are deleted", () => {
   assert.deepEqual(interleave(STEPS, [], "Done."), STEPS);
 });
 
-test("a new attempt starts with no entries", () => {
-  assert.deepEqual([say("lost"), { type: "run.started" }].reduce(addEvent, []), []);
+test("a new attempt keeps the earlier entries, and abandons their open calls", () => {
+  const events = [{ ...call(2), attempt: 1 }, { ...say("lost"), attempt: 1 }, { type: "run.started" }, { ...say("new"), attempt: 2 }];
+  assert.deepEqual(events.reduce(addEvent, []), [
+    { step: 2, kind: "tool", attempt: 1, state: "abandoned" },
+    { text: "lost", attempt: 1 },
+    { text: "new", attempt: 2 },
+  ]);
+});
+
+test("a call shows its true end", () => {
+  const [before, stop, after] = ["00", "01", "02"].map((second) => `2026-01-01T00:00:${second}Z`);
+  const cancelled = { status: "cancelled", cancel_requested_at: stop };
+  for (const [step, run, expected] of [
+    [{}, { status: "running" }, "running"],
+    [{}, { status: "waiting_tool" }, "waiting"],
+    [{ attempt: 1 }, { status: "running", attempt: 2 }, "abandoned"],
+    [{ state: "abandoned" }, { status: "running" }, "abandoned"],
+    [{ state: "started" }, { status: "failed" }, "abandoned"],
+    [{ outcome: "failed", ended_at: before }, cancelled, "failed"],
+    [{ outcome: "failed", ended_at: after }, cancelled, "stopped"],
+    [{ outcome: "completed", ended_at: after }, cancelled, "completed"],
+    [{ outcome: "failed", ended_at: after }, { status: "failed", cancel_requested_at: null }, "failed"],
+  ]) {
+    assert.equal(stepState(step, run), expected, JSON.stringify([step, run]));
+  }
 });
 
 test("edits are found in each form that agents report", () => {

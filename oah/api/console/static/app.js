@@ -2,6 +2,7 @@
 import { Shell } from "./components/shell.js";
 import { token } from "./lib/api.js";
 import { loadIdentity, redeemCode } from "./lib/auth.js";
+import { hasUnsavedDrafts } from "./lib/drafts.js";
 import { useWindowEvent } from "./lib/hooks.js";
 import { html, render, useEffect, useState } from "./lib/preact.js";
 import { currentRoute } from "./lib/router.js";
@@ -81,6 +82,15 @@ function App() {
   return html`<${Shell} sections=${SECTIONS} route=${route} identity=${identity} />`;
 }
 
+/** A fast API answers between the clicks of a double click. The second would then act again, or on another button. */
+function ignoreSecondClick(event) {
+  if (event.detail < 2 || !event.target.closest("button:not(.toggle, .pager *)")) return;
+  event.preventDefault();
+  event.stopPropagation();
+}
+
+addEventListener("click", ignoreSecondClick, { capture: true });
+addEventListener("beforeunload", (event) => hasUnsavedDrafts() && event.preventDefault());
 history.scrollRestoration = "manual";
 startTheme();
 render(html`<${App} />`, document.getElementById("app"));

@@ -4,13 +4,14 @@ import { foldRunEvents, useRunEvents } from "../lib/events.js";
 import { count } from "../lib/format.js";
 import { useApi, useResource } from "../lib/hooks.js";
 import { html, useState } from "../lib/preact.js";
-import { addEvent, findEdits, hasModelText, interleave, isVisible } from "../lib/turns.js";
+import { addEvent, findEdits, hasModelText, interleave, isVisible, stepState } from "../lib/turns.js";
 import { Badge, Code } from "./basics.js";
 import { Edit } from "./hunks.js";
 import { Markdown } from "./markdown.js";
 import { describeStep } from "./timeline.js";
 
 const RECENT = 8;
+const UNSUCCESSFUL = ["failed", "denied", "abandoned", "stopped"];
 
 const asText = (value) => (typeof value === "string" ? value : JSON.stringify(value, null, 2));
 
@@ -27,49 +28,53 @@ function StepDetails({ data, outcome, log }) {
   ];
 }
 
-function Step({ name, outcome, data = {}, log, waiting }) {
+function Step({ step, run }) {
+  const { name, outcome, data = {}, log } = step;
   const [open, setOpen] = useState(false);
   return html`<details class="step" onToggle=${(event) => setOpen(event.target.open)}>
     <summary>
       <span class="clip">${name}<small class="after id">${describeStep(data) !== name && describeStep(data)}</small></span>
-      <${Badge} state=${outcome ?? (waiting ? "waiting" : "running")} />
+      <${Badge} state=${stepState(step, run)} />
     </summary>
     ${open && html`<${StepDetails} data=${data} outcome=${outcome} log=${log} />`}
   </details>`;
 }
 
-/**
- * Show all messages, and the recent or unsuccessful steps.
- *
- * `markdown` says that a model wrote the messages. `waiting` says that the run waits, for example for an approval.
- */
-function Entries({ entries, markdown, waiting }) {
+/** Show all messages, and the recent or unsuccessful steps. `markdown` says that a model wrote the messages. */
+function Entries({ entries, markdown, run }) {
   const [all, setAll] = useState(false);
   const shown = entries.filter(
-    ({ text, outcome }, index) =>
-      all || (text && markdown) || index >= entries.length - RECENT || ["failed", "denied"].includes(outcome),
+    (entry, index) =>
+      all ||
+      index >= entries.length - RECENT ||
+      (entry.text ? markdown : UNSUCCESSFUL.includes(stepState(entry, run))),
   );
   if (!entries.length) return null;
   const message = (text) => (markdown ? html`<${Markdown} text=${text} />` : html`<p class="text">${text}</p>`);
+  const opensAttempt = (entry) => entry.attempt > 1 && entry === shown.find(({ attempt }) => attempt === entry.attempt);
+  const show = (entry) => [
+    opensAttempt(entry) && html`<small class="attempt">Attempt ${entry.attempt}</small>`,
+    entry.text ? message(entry.text.trim()) : html`<${Step} key=${entry.step ?? entry.number} step=${entry} run=${run} />`,
+  ];
   return html`<div class="activity">
     ${
       shown.length < entries.length &&
       html`<button class="quiet" onClick=${() => setAll(true)}>Show ${count(entries.length - shown.length, "earlier step")}</button>`
     }
-    ${shown.map((entry) => (entry.text ? message(entry.text.trim()) : html`<${Step} key=${entry.step ?? entry.number} waiting=${waiting} ...${entry} />`))}
+    ${shown.flatMap(show)}
   </div>`;
 }
 
 export function LiveActivity(/** @type {Props} */ { run }) {
   const entries = useRunEvents(run.id, addEvent, []);
   const agent = useApi("agents", {}, 0).data?.items.find(({ name }) => name === run.agent);
-  return html`<${Entries} entries=${entries} markdown=${agent?.options.includes("model")} waiting=${run.status === "waiting_tool"} />`;
+  return html`<${Entries} entries=${entries} markdown=${agent?.options.includes("model")} run=${run} />`;
 }
 
-/** Load the steps of a finished run's last attempt, with the messages between them. */
+/** Load the steps of all attempts of a finished run, with the messages between them. */
 async function loadEntries(run) {
   const { items } = await get(`runs/${run.id}/steps`);
-  const steps = items.filter((step) => isVisible(step) && step.attempt === run.attempt);
+  const steps = items.filter(isVisible);
   if (!steps.length || !hasModelText(run)) return steps;
   const [entries, { output }] = await Promise.all([foldRunEvents(run.id, addEvent, []), get(`runs/${run.id}/result`)]);
   return interleave(steps, entries, output ?? "");
@@ -78,11 +83,10 @@ async function loadEntries(run) {
 /** Poll a run's calls. A stream for each of a lead's children would use up the browser's connections. */
 export function PolledCalls(/** @type {Props} */ { id, live }) {
   const steps = useApi(`runs/${id}/steps`, {}, live ? undefined : 0).data?.items ?? [];
-  const attempt = steps.at(-1)?.attempt;
-  return html`<${Entries} entries=${steps.filter((step) => isVisible(step) && step.attempt === attempt)} />`;
+  return html`<${Entries} entries=${steps.filter(isVisible)} run=${{ status: live ? "running" : "completed" }} />`;
 }
 
 export function PastActivity(/** @type {Props} */ { run }) {
-  const entries = useResource(`${run.id} ${run.ended_at}`, () => loadEntries(run), 0).data ?? [];
-  return html`<${Entries} entries=${entries} markdown />`;
+  const entries = useResource(`${run.id} ${run.attempt} ${run.ended_at}`, () => loadEntries(run), 0).data ?? [];
+  return html`<${Entries} entries=${entries} run=${run} markdown />`;
 }

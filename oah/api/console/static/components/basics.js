@@ -9,7 +9,7 @@ const TONES = {
   good: ["completed", "idle", "open", "active", "requeued", "redriven", "live", "check_passed", "merged"],
   info: ["running", "busy", "started", "starting", "in_control", "working", "ready"],
   warn: ["waiting_tool", "quarantined", "cordoned", "draining", "paused", "stopping", "reconnecting", "waiting", "needs_answer"],
-  bad: ["failed", "timed_out", "dead", "denied", "refused", "worker_lost", "check_failed", "rejected"],
+  bad: ["failed", "timed_out", "dead", "denied", "refused", "worker_lost", "check_failed", "rejected", "disabled"],
 };
 
 export const toneOf = (state) => Object.keys(TONES).find((tone) => TONES[tone].includes(state)) ?? "neutral";

@@ -1,10 +1,11 @@
 // Batch actions: preview, confirm, then show a result for each item.
 import { get, post } from "../lib/api.js";
-import { count, isFinished, number, shortId, words } from "../lib/format.js";
+import { count, isFinished, number, shortId, UNFINISHED, words } from "../lib/format.js";
 import { useAction, useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
+import { postOnce } from "../lib/requests.js";
 import { Badge, Loaded, Meter } from "./basics.js";
-import { Dialog, openDialog } from "./dialog.js";
+import { ConfirmButton, Dialog, openDialog } from "./dialog.js";
 import { Table } from "./table.js";
 
 const OUTCOMES = {
@@ -15,6 +16,9 @@ const OUTCOMES = {
   invalid_status: "Skipped: not finished",
   session_closed: "Skipped: session is closed",
 };
+
+const MAX_CANCELS = 10_000; // The limit of one request.
+const MAX_ROWS = 200;
 
 const idsOf = (rows) => rows.map((row) => row.id);
 
@@ -45,6 +49,31 @@ export const cancelListed = ({ status }) => ({
   apply: ({ preview }) => cancelAll(preview, status ? { status: status.split(",") } : undefined),
 });
 
+async function listUnfinished(filter) {
+  const runs = [];
+  let cursor;
+  do {
+    const page = await get("runs", { status: UNFINISHED.join(), ...filter, cursor, limit: 500 });
+    runs.push(...page.items.filter((run) => !isFinished(run)));
+    cursor = page.next_cursor;
+  } while (cursor && runs.length < MAX_CANCELS);
+  return runs.slice(0, MAX_CANCELS);
+}
+
+/** Cancel the unfinished runs of all pages of a list. Its `filter` has the parameters of the list's URL. */
+export const cancelMatching = (filter) => ({
+  ...CANCEL,
+  async preview() {
+    const runs = await listUnfinished(filter);
+    return { items: runs.map(({ id, input }) => ({ id, input, outcome: "cancelled" })) };
+  },
+  async apply(request) {
+    const result = await cancelListed(filter).apply(request);
+    const listed = new Set(idsOf(request.preview.items));
+    return { ...result, unlisted: (await listUnfinished(filter)).filter(({ id }) => !listed.has(id)).length };
+  },
+});
+
 export const REQUEUE = {
   verb: "Requeue",
   noun: "run",
@@ -54,7 +83,7 @@ export const REQUEUE = {
   preview: (runs) => post("runs/requeue", { run_ids: idsOf(runs), dry_run: true }),
   async apply({ preview: { items, dry_run_id }, reason, start, only_if }) {
     if (!start || start === "repeat") return post("runs/requeue", { run_ids: idsOf(items), dry_run_id, reason, only_if });
-    const run = await post(`runs/${items[0].id}/requeue`, { reason, start, attempt: items[0].attempt });
+    const run = await postOnce(`runs/${items[0].id}/requeue`, { reason, start, attempt: items[0].attempt });
     return { items: [{ ...run, outcome: "requeued" }] };
   },
 };
@@ -95,7 +124,10 @@ function Outcomes({ items, rows = [], planned }) {
     return outcome === planned ? `Will be ${planned}` : (OUTCOMES[outcome] ?? words(outcome));
   };
   const columns = { Item: describe, [planned ? "Preview" : "Result"]: outcome };
-  return html`<div class="card"><${Table} rows=${items} columns=${columns} empty="No items" /></div>`;
+  const shown = items.slice(0, MAX_ROWS);
+  const hidden = Map.groupBy(items.slice(MAX_ROWS), outcome);
+  return html`<div class="card"><${Table} rows=${shown} columns=${columns} empty="No items" /></div>
+    ${[...hidden].map(([text, group]) => html`<p class="muted">And ${number(group.length)} more: ${text}</p>`)}`;
 }
 
 function JobProgress({ id }) {
@@ -157,3 +189,7 @@ export function BatchButton({ operation, selection, rows = selection?.rows, labe
   const dialog = html`<${BatchDialog} operation=${operation} rows=${rows} onDone=${() => selection?.setAll(false)} />`;
   return html`<button disabled=${rows?.length === 0} onClick=${() => openDialog(dialog)}>${label}</button>`;
 }
+
+export const DismissButton = ({ id }) =>
+  html`<${ConfirmButton} label="Dismiss" title="Dismiss this run?" text="It leaves quarantine and stays failed."
+    action=${() => post(`runs/${id}/dismiss`)} />`;

@@ -2,9 +2,10 @@
 import { post } from "../lib/api.js";
 import { can } from "../lib/auth.js";
 import { useScrollMemory } from "../lib/drafts.js";
-import { authorName, count, isFinished } from "../lib/format.js";
+import { authorName, count, isFinished, runState } from "../lib/format.js";
 import { useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
+import { postOnce } from "../lib/requests.js";
 import { href, navigate, withQuery } from "../lib/router.js";
 import { isWatched, listCauses } from "../lib/watched.js";
 import { PastActivity } from "./activity.js";
@@ -34,10 +35,10 @@ function Turn(/** @type {Props} */ { run, session, cursor, isLast, children }) {
   const full = useApi(run.input_truncated && `runs/${run.id}`, {}, 0).data ?? run;
   const [finished, queued, publishes] = [isFinished(run), run.status === "queued", run.publish?.skip_agent];
   async function fork() {
-    navigate(href(`sessions/${(await post(`sessions/${run.session_id}/fork`, { run_id: run.id })).id}`));
+    navigate(href(`sessions/${(await postOnce(`sessions/${run.session_id}/fork`, { run_id: run.id })).id}`));
   }
   async function rewind() {
-    navigate(href(`sessions/${(await post(`sessions/${session.id}/fork`, { rewind: true })).id}`));
+    navigate(href(`sessions/${(await postOnce(`sessions/${session.id}/fork`, { rewind: true })).id}`));
   }
   const isRewindable = session.key && !session.cwd && session.state === "open" && run.session_id === session.id;
   return html`<article class="stack">
@@ -46,7 +47,7 @@ function Turn(/** @type {Props} */ { run, session, cursor, isLast, children }) {
     ${run.attachments?.length > 0 && html`<div class="row attached">${run.attachments.map(({ name }) => html`<span class="chip">${name}</span>`)}</div>`}
     <div class="card padded stack">
       <div class="row spread">
-        <div class="row"><strong>${publishes ? "OAH" : run.agent}</strong><${Badge} state=${run.status} />
+        <div class="row"><strong>${publishes ? "OAH" : run.agent}</strong><${Badge} state=${runState(run)} />
           ${run.dropped && html`<span class="chip" title="The agent does not remember this turn.">Dropped by a rewind</span>`}
         </div>
         <small class="row">
@@ -57,7 +58,7 @@ function Turn(/** @type {Props} */ { run, session, cursor, isLast, children }) {
           <${RunLink} id=${run.id} /><${Time} at=${run.created_at} />
         </small>
       </div>
-      ${finished && html`<${PastActivity} run=${run} />`}
+      ${(finished || (queued && run.attempt > 0)) && html`<${PastActivity} run=${run} />`}
       ${!queued && !(finished && publishes) && html`<${Reply} run=${run} />`}
       <${RunNotices} run=${run} />
       ${

@@ -1,14 +1,18 @@
 // Send, queue or steer a prompt, together with the comments on the diff.
-import { newIdempotencyKey, post } from "../lib/api.js";
-import { useDraft } from "../lib/drafts.js";
+import { post } from "../lib/api.js";
+import { readDraft, useDraft } from "../lib/drafts.js";
 import { count } from "../lib/format.js";
 import { submitOnControlEnter, useAction, useWindowEvent } from "../lib/hooks.js";
-import { html, useMemo, useRef, useState } from "../lib/preact.js";
+import { html, useRef, useState } from "../lib/preact.js";
+import { newId, sendOnce } from "../lib/requests.js";
 import { navigate, withQuery } from "../lib/router.js";
 import { findCommand } from "../lib/turns.js";
 import { ActionButton, ErrorNotice } from "./basics.js";
 import { useComments } from "./diff.js";
 import { useSessionControls } from "./session-controls.js";
+
+/** Reading a larger file could exhaust the tab's memory. The API has a lower limit of its own. */
+const MAX_ATTACHMENT_BYTES = 100_000_000;
 
 const formatComment = ({ path, line, code, text }) =>
   `Review comment on ${path}, ${line}:\n> ${code.slice(1)}\n${text}`;
@@ -24,16 +28,37 @@ function usePrompt(id) {
 const encodeFile = (file) =>
   new Promise((resolve, reject) => {
     const reader = new FileReader();
-    reader.onload = () => resolve({ name: file.name, data: String(reader.result).split("base64,")[1] ?? "" });
-    reader.onerror = () => reject(new Error(`${file.name} cannot be read`));
+    const { name, size } = file;
+    reader.onload = () => resolve({ id: newId(), name, size, data: String(reader.result).split("base64,")[1] ?? "" });
+    reader.onerror = () => reject(new Error(`${name} cannot be read`));
     reader.readAsDataURL(file);
   });
 
-/** Return the files to send with the prompt, and a function that adds some. A file replaces one of the same name. */
-function useAttachments() {
-  const [files, setFiles] = useState([]);
-  const add = (added) => setFiles([...new Map([...files, ...added].map((file) => [file.name, file])).values()]);
-  return { files, setFiles, add };
+/** Add a file under a free name. Browsers call every pasted screenshot image.png. */
+function attach(files, file) {
+  let { name } = file;
+  for (let copy = 2; files.some((each) => each.name === name); copy++) {
+    name = file.name.replace(/(\.[^.]*)?$/, `-${copy}$1`);
+  }
+  return [...files, { ...file, name }];
+}
+
+/** Return the files to send with the prompt, and a function that adds some. `settled` waits until all are read. */
+function useAttachments(session) {
+  const [files, setFiles] = useDraft(`attachments.${session}`, []);
+  const [error, setError] = useState();
+  const reading = useRef(Promise.resolve());
+  function add([...added]) {
+    setError(undefined);
+    async function read(file) {
+      if (file.size > MAX_ATTACHMENT_BYTES) throw new Error(`${file.name} is too large to attach`);
+      const encoded = await encodeFile(file);
+      setFiles((before) => attach(before, encoded));
+    }
+    for (const file of added) reading.current = reading.current.then(() => read(file)).catch(setError);
+  }
+  const settled = () => reading.current.then(() => readDraft(`attachments.${session}`) ?? []);
+  return { files, setFiles, add, settled, error };
 }
 
 /** The ways to send a prompt into a running turn. The menu closes after a choice, or at a click elsewhere. */
@@ -57,21 +82,23 @@ export function PromptBox(/** @type {Props} */ { session }) {
   const { id, active_run_id: active } = session;
   const closed = session.state !== "open";
   const { text, setText, drafts, comments, setComments, input } = usePrompt(id);
-  const { files, setFiles, add } = useAttachments();
+  const { files, setFiles, add, settled, error: unreadable } = useAttachments(id);
   const { controls, saved } = useSessionControls(session);
   const picker = useRef();
   const command = findCommand(input);
-  // Sending the same draft again after a lost response must not create a second run.
-  const key = useMemo(newIdempotencyKey, [input, files]);
   const send = useAction(async (on_busy) => {
     if (!(await saved())) throw new Error("The prompt was not sent, because its settings were refused.");
-    const attachments = await Promise.all(files.map(encodeFile));
+    const sent = await settled();
+    const attachments = sent.map(({ name, data }) => ({ name, data }));
     const body = { input, on_busy, attachments, command: Boolean(command) && on_busy !== "steer" };
     if (closed) await post(`sessions/${id}/reopen`);
-    const receipt = await post(`sessions/${id}/runs`, body, { "idempotency-key": key + on_busy });
+    // After a lost response, the session is busy and its button says Queue. Both buttons send `enqueue`.
+    const content = [input, on_busy, sent.map((file) => file.id)];
+    const receipt = await sendOnce(`prompt.${id}`, content, (headers) => post(`sessions/${id}/runs`, body, headers));
+    // A comment or a file that was added during the request belongs to the next prompt.
     setText("");
-    setComments([]);
-    setFiles([]);
+    setComments((now) => now.filter((each) => !comments.includes(each)));
+    setFiles((now) => now.filter((each) => !sent.includes(each)));
     navigate(withQuery({}));
     return receipt.delivery && receipt.delivery !== "queued" && "Sent to the running turn.";
   });
@@ -108,7 +135,7 @@ export function PromptBox(/** @type {Props} */ { session }) {
     <textarea aria-label="Prompt" placeholder="Send a prompt…" rows="2" required=${!comments.length} readonly=${send.busy}
       value=${text} onInput=${(event) => setText(event.target.value)} onKeyDown=${submitOnControlEnter} />
     ${controls}
-    <${ErrorNotice} error=${send.error} />
+    <${ErrorNotice} error=${send.error ?? unreadable} />
     <div class="row spread">
       <div class="row">
         <input ref=${picker} type="file" multiple hidden onChange=${onPick} />

@@ -7,6 +7,7 @@ import { hasModelText } from "../lib/turns.js";
 import { untag } from "../lib/watched.js";
 import { LiveActivity } from "./activity.js";
 import { Code, Download, ExternalLink, Loaded, Notice } from "./basics.js";
+import { ReplyImages } from "./images.js";
 import { Markdown } from "./markdown.js";
 import { needsAnswer, Question } from "./question.js";
 
@@ -15,6 +16,7 @@ function FinalReply(/** @type {Props} */ { run }) {
   function show(/** @type {Doc<"RunResult">} */ { output, output_complete, result_source }) {
     if (!output) return html`<p class="muted">No reply.</p>`;
     return html`<${hasModelText({ result_source }) ? Markdown : Code} text=${untag(run, output)} fromEnd=${Boolean(run.error)} />
+      <${ReplyImages} run=${run} text=${output} />
       ${
         !output_complete &&
         html`<${Download} label="Download full output" path="runs/${run.id}/output" name="${run.id}.txt" />`

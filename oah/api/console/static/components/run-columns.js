@@ -1,11 +1,11 @@
 // Table columns for lists of runs.
-import { elapsed, words } from "../lib/format.js";
+import { elapsed, runState, words } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { Badge, RunLink, SessionLink, Time } from "./basics.js";
 
 function status(/** @type {Doc<"ListedRun">} */ run) {
   const reason = run.wait_reason ?? run.error;
-  return html`<${Badge} state=${run.recovery?.state === "quarantined" ? "quarantined" : run.status} />
+  return html`<${Badge} state=${runState(run)} />
     ${reason && html`<small class="after" title=${reason.message}>${words(reason.code)}</small>`}`;
 }
 

@@ -2,8 +2,9 @@
 import { put } from "../lib/api.js";
 import { can, remembered, workspaces } from "../lib/auth.js";
 import { listPlaces, runnableAgents } from "../lib/choices.js";
+import { useFormDraft } from "../lib/drafts.js";
 import { useApi } from "../lib/hooks.js";
-import { html, useRef, useState } from "../lib/preact.js";
+import { html, useRef } from "../lib/preact.js";
 import { ActionButton, ErrorNotice, Notice } from "./basics.js";
 import { Field, withoutBlanks } from "./dialog.js";
 import { stateOptions } from "./table.js";
@@ -11,6 +12,7 @@ import { stateOptions } from "./table.js";
 const OTHER = "?";
 const POLL_MS = 5000;
 
+const withDefault = (...values) => ({ "": "Default", ...stateOptions(...values) });
 const lastChoice = (workspace) => JSON.parse(localStorage.getItem(`oah.choice.${workspace}`)) ?? {};
 export const saveChoice = ({ workspace, agent, repository }) =>
   localStorage.setItem(`oah.choice.${workspace}`, JSON.stringify({ agent, repository }));
@@ -26,8 +28,11 @@ function parsePairs(entries, form, convert) {
 /** Turn the values of `SessionFields` into a request body. */
 export function toSession(values) {
   const { secrets = "", variables = "", repository, worktree, ref, ...fields } = withoutBlanks(values);
-  const [, directory] = /^(?:file:\/\/)?(\/.*)$/.exec(repository) ?? [];
-  if (directory && !fields.cwd && !worktree) return toSession({ ...values, repository: "", cwd: directory });
+  if (repository?.startsWith("/") && !fields.cwd && !worktree) {
+    // An agent must not work inside a bare repository, so that one is cloned.
+    const isBare = /\.git\/?$/.test(repository);
+    return toSession({ ...values, ...(isBare ? { repository: `file://${repository}` } : { repository: "", cwd: repository }) });
+  }
   if (ref && !repository && !worktree) throw new Error("A branch needs a repository name, a URL or a worktree.");
   return {
     ...fields,
@@ -41,24 +46,27 @@ export function toSession(values) {
 }
 
 /** Return the places of a workspace, the selected one, and the pool that its repository asks for. */
-function usePlace(workspace) {
+function usePlace(workspace, chosen = lastChoice(workspace.id).repository) {
   /** @type {{name?: string, pool?: string}[]} */
   const repositories = useApi("repositories", { workspace: workspace.id }, 0).data?.items;
-  const [chosen = lastChoice(workspace.id).repository, choose] = useState();
   const places = listPlaces(workspace, repositories ?? [], remembered().project);
   const options = { ...Object.fromEntries(places), [OTHER]: "URL or directory…" };
   const value = Object.hasOwn(options, chosen) ? chosen : places[0][0];
   const pool = repositories?.find(({ name }) => name === options[value])?.pool;
-  return { options, value, choose, pool, loaded: Boolean(repositories) };
+  return { options, value, pool, loaded: Boolean(repositories) };
 }
 
 /** A list of the known places, with a text field for others. `elsewhere` says that an option names the place. */
-function PlaceField({ place: { options, value, choose }, elsewhere }) {
+function PlaceField({ place: { options, value }, address, track, elsewhere }) {
   if (elsewhere) return html`<${Field} label="Repository" placeholder="Set in the options" disabled />`;
   return html`<div class="stack">
     <${Field} label="Repository" name=${value === OTHER ? null : "repository"} options=${options} value=${value}
-      onChange=${({ target }) => choose(target.value)} />
-    ${value === OTHER && html`<${Field} label="Address" name="repository" placeholder="URL or /directory" required />`}
+      data-draft="place" onChange=${track} />
+    ${
+      value === OTHER &&
+      html`<${Field} label="Address" name="repository" placeholder="URL or /directory" required value=${address ?? ""}
+      onInput=${track} />`
+    }
   </div>`;
 }
 
@@ -67,7 +75,7 @@ function WorkspaceField({ workspace, onChange }) {
   if (workspaces().length === 1) return html`<input type="hidden" name="workspace" value=${workspace.id} />`;
   return html`<${Field} label="Workspace" name="workspace" value=${workspace.id}
     options=${Object.fromEntries(workspaces().map(({ id, name }) => [id, name]))}
-    onChange=${({ target }) => onChange(workspaces().find(({ id }) => id === target.value))} />`;
+    onChange=${onChange} />`;
 }
 
 /** Hold the form back until the key is stored, or the user says that the agent has another login. */
@@ -98,11 +106,14 @@ function useAgents(workspace, pool, chosen) {
   return { offers, offer, error, waits: offer && !offer.workers && !installed.includes(offer.name) };
 }
 
-export function SessionFields() {
-  const [workspace, setWorkspace] = useState(workspaces().find(({ id }) => id === "default") ?? workspaces()[0]);
-  const [entered, setEntered] = useState({});
-  const track = ({ target }) => setEntered((before) => ({ ...before, [target.name]: target.value }));
-  const place = usePlace(workspace);
+/** `form` names the draft that keeps the choices across a reload. */
+export function SessionFields({ form }) {
+  const { values: entered, track } = useFormDraft(form);
+  const findWorkspace = (wanted) => workspaces().find(({ id }) => id === wanted);
+  const workspace = findWorkspace(entered.workspace) ?? findWorkspace("default") ?? workspaces()[0];
+  const field = (label, name, props) =>
+    html`<${Field} label=${label} name=${name} value=${entered[name] ?? ""} onInput=${track} ...${props} />`;
+  const place = usePlace(workspace, entered.place);
   const { offers, offer, error, waits } = useAgents(workspace, entered.pool?.trim() || place.pool, entered.agent);
   // The required agent stays empty until the repositories are known, so an early submit cannot leave them out.
   const agent = (place.loaded && offer?.name) || "";
@@ -110,10 +121,11 @@ export function SessionFields() {
   const agents = { ...(!agent && { "": "Choose an agent" }), ...Object.fromEntries(choices) };
   const stored = offer?.secrets.filter((name) => !entered.variables?.includes(`${name}=`)) ?? [];
   const secrets = entered.secrets ?? stored.join(" ");
+  const permissions = entered.permissions ?? offer?.permissions ?? "";
   const lacksKey = offer?.missing_key && !`${secrets} ${entered.variables}`.includes(offer.missing_key);
-  return html`<${WorkspaceField} workspace=${workspace} onChange=${setWorkspace} />
+  return html`<${WorkspaceField} workspace=${workspace} onChange=${track} />
     <div class="columns">
-      <${PlaceField} place=${place} elsewhere=${entered.cwd || entered.worktree} />
+      <${PlaceField} place=${place} address=${entered.repository} track=${track} elsewhere=${entered.cwd || entered.worktree} />
       <${Field} label="Agent" name="agent" required options=${agents} value=${agent} onChange=${track} />
     </div>
     <${ErrorNotice} error=${!error?.disconnected && error} />
@@ -122,19 +134,18 @@ export function SessionFields() {
     <details class="options">
       <summary>More options${secrets && html`<small class="after">Uses ${secrets.trim().split(/[\s,]+/).join(", ")}</small>`}</summary>
       <div class="columns">
-        <${Field} label="Title" name="title" />
-        <${Field} label="Branch, tag or commit" name="ref" />
-        <${Field} label="Publish after each run" name="auto_publish" options=${{ "": "Default", ...stateOptions("branch", "pull_request") }} />
-        <${Field} label="Model" name="model" />
-        <${Field} label="Effort" name="effort" options=${{ "": "Default", ...stateOptions("low", "medium", "high", "xhigh", "max") }} />
-        <${Field} label="Permissions" name="permissions" value=${entered.permissions ?? offer?.permissions ?? ""} onChange=${track}
-          options=${{ "": "Default", ...stateOptions("ask", "edit", "all", "plan", "read_only") }} />
-        <${Field} label="Secrets" name="secrets" value=${secrets} onInput=${track} placeholder="VARIABLE=SECRET_NAME" />
-        <${Field} label="Instructions" name="instructions" rows="2" />
-        <${Field} label="Variables" name="variables" onInput=${track} rows="2" placeholder="NAME=VALUE, one per line" />
-        <${Field} label="Directory on the worker" name="cwd" onInput=${track} />
-        <${Field} label="Worktree of a clone on the worker" name="worktree" onInput=${track} />
-        <${Field} label="Pool" name="pool" onInput=${track} placeholder="default" />
+        ${field("Title", "title")}
+        ${field("Branch, tag or commit", "ref")}
+        ${field("Publish after each run", "auto_publish", { options: withDefault("branch", "pull_request") })}
+        ${field("Model", "model")}
+        ${field("Effort", "effort", { options: withDefault("low", "medium", "high", "xhigh", "max") })}
+        ${field("Permissions", "permissions", { value: permissions, options: withDefault("ask", "edit", "all", "plan", "read_only") })}
+        ${field("Secrets", "secrets", { value: secrets, placeholder: "VARIABLE=SECRET_NAME" })}
+        ${field("Instructions", "instructions", { rows: 2 })}
+        ${field("Variables", "variables", { rows: 2, placeholder: "NAME=VALUE, one per line" })}
+        ${field("Directory on the worker", "cwd")}
+        ${field("Worktree of a clone on the worker", "worktree")}
+        ${field("Pool", "pool", { placeholder: "default" })}
       </div>
     </details>`;
 }

@@ -1,11 +1,13 @@
 // Browse and read the files in a session's directory.
-import { getText } from "../lib/api.js";
+import { fileRoute, getText } from "../lib/api.js";
 import { number } from "../lib/format.js";
 import { useApi, useResource } from "../lib/hooks.js";
+import { imageType } from "../lib/images.js";
 import { html } from "../lib/preact.js";
 import { withQuery } from "../lib/router.js";
 import { Card, Download, Loaded } from "./basics.js";
 import { Dialog, DialogButton } from "./dialog.js";
+import { SessionImage } from "./images.js";
 import { Source } from "./markdown.js";
 import { PagedTable } from "./table.js";
 
@@ -18,13 +20,19 @@ const Viewer = ({ name, route }) =>
     <//>
   <//>`;
 
+const ImageViewer = ({ name, ...image }) => html`<${Dialog} title=${name}><${SessionImage} ...${image} /><//>`;
+
 export function SessionFiles(/** @type {Props} */ { session, query: { path = "" } }) {
   const parts = path.split("/").filter(Boolean);
   const link = (target) => withQuery({ path: target.join("/") });
   function actions({ name, size }) {
-    const route = `sessions/${session.id}/files/${[...parts, name].map(encodeURIComponent).join("/")}`;
+    const file = [...parts, name].join("/");
+    const route = fileRoute(session.id, file);
+    const viewer = imageType(name)
+      ? html`<${ImageViewer} name=${name} session=${session.id} path=${file} />`
+      : size <= MAX_VIEWED_BYTES && html`<${Viewer} name=${name} route=${route} />`;
     return html`<div class="actions">
-      ${size <= MAX_VIEWED_BYTES && html`<${DialogButton} label="View"><${Viewer} name=${name} route=${route} /><//>`}
+      ${viewer && html`<${DialogButton} label="View">${viewer}<//>`}
       <${Download} path=${route} name=${name} />
     </div>`;
   }

@@ -10,6 +10,9 @@ import { needsAnswer } from "./question.js";
 
 const POLL_MS = 5000;
 
+/** A session whose first prompt was refused is closed and empty. */
+const wasUsed = (/** @type {Doc<"Session">} */ { state, last_run }) => state === "open" || Boolean(last_run);
+
 /** Load the newest sessions, and any other in which a prompt of the user waits for an answer. */
 async function loadOwnSessions() {
   // On a project's own server, all sessions are the user's. An observer has none, and sees everyone's.
@@ -21,7 +24,7 @@ async function loadOwnSessions() {
   ]);
   const asking = waiting.items.filter(needsAnswer).map((run) => run.session_id);
   const missing = asking.filter((id) => !newest.items.some((session) => session.id === id));
-  const sessions = [...(await Promise.all(missing.map((id) => get(`sessions/${id}`)))), ...newest.items];
+  const sessions = [...(await Promise.all(missing.map((id) => get(`sessions/${id}`)))), ...newest.items.filter(wasUsed)];
   const urgent = sessions.filter((session) => asking.includes(session.id) || needsAttention(session));
   const isIn = (list) => (session) => list.some(({ id }) => id === session.id);
   return {

@@ -1,7 +1,7 @@
 // A run's live terminal. The frame format is described in oah/core/dialogue/frames.py.
 import { apiUrl, get, token } from "../lib/api.js";
 import { can } from "../lib/auth.js";
-import { isFinished, sentence } from "../lib/format.js";
+import { actorName, isFinished, sentence } from "../lib/format.js";
 import { useResource } from "../lib/hooks.js";
 import { html, useEffect, useRef, useState } from "../lib/preact.js";
 import { Badge, Card, Empty, Loaded } from "./basics.js";
@@ -11,6 +11,8 @@ const SNAPSHOT = "S".charCodeAt(0);
 const INPUT_BYTES = 64 * 1024;
 const FINAL_CLOSE_CODES = [1000, 4401, 4404];
 const RECONNECT_MS = 2000;
+/** Leave the alternate screen, reset the modes and erase the screen. A full reset would erase the scrollback too. */
+const CLEAR_SCREEN = "\x1b[?1049l\x1b[!p\x1b[H\x1b[2J";
 
 function openTerminal(Terminal, element) {
   const style = getComputedStyle(element);
@@ -46,7 +48,12 @@ async function showLastScreen(terminal, runId) {
 function connect(terminal, runId, { write, onStatus, onControlLost }) {
   const url = apiUrl(`runs/${runId}/terminal`, { write, takeover: write });
   url.protocol = url.protocol.replace("http", "ws");
-  let socket, timer;
+  let socket, timer, writer;
+
+  function showReadOnly(by) {
+    writer = by;
+    onStatus({ state: "live", text: by ? `Read-only. ${actorName(by)} has control.` : "Read-only." });
+  }
 
   function onNote(note) {
     if (note.type === "size") terminal.resize(note.cols, note.rows);
@@ -56,6 +63,7 @@ function connect(terminal, runId, { write, onStatus, onControlLost }) {
       if (note.asleep) showLastScreen(terminal, runId);
     }
     if (note.type === "end") onStatus({ state: "ended", text: `${sentence(note.reason)}.` });
+    if (note.type === "writer" && !write) showReadOnly(note.by);
     if (note.type === "taken_over") onControlLost();
     if (note.type === "granted") {
       terminal.options.disableStdin = false;
@@ -66,8 +74,8 @@ function connect(terminal, runId, { write, onStatus, onControlLost }) {
 
   function onFrame(bytes) {
     if (bytes[0] === SNAPSHOT) {
-      terminal.write("\x1bc");
-      if (!write) onStatus({ state: "live", text: "Read-only." });
+      terminal.write(CLEAR_SCREEN);
+      if (!write) showReadOnly(writer);
     }
     terminal.write(bytes.subarray(HEADER_BYTES));
   }

@@ -3,6 +3,7 @@ import { get } from "../lib/api.js";
 import { elapsed, isFinished, millis, number, shortenPath, words, workerName } from "../lib/format.js";
 import { useResource } from "../lib/hooks.js";
 import { html, useState } from "../lib/preact.js";
+import { isVisible, stepState } from "../lib/turns.js";
 import { Badge, Card, Json, Loaded, toneOf } from "./basics.js";
 
 const PAGE = 200;
@@ -38,7 +39,7 @@ function buildSpans(run, attempts, steps) {
       name: each.name === each.kind ? words(each.kind) : each.name,
       note: describeStep(each.data),
       nested: true,
-      state: each.outcome ?? each.state,
+      state: isVisible(each) ? stepState(each, run) : (each.outcome ?? each.state),
       start: each.started_at,
       end: each.ended_at ?? (each.state === "started" ? null : each.at),
       data: each.data,

@@ -8,13 +8,19 @@ export const token = {
   clear: () => localStorage.removeItem(TOKEN),
 };
 
+/** Hints for the problems whose own hints name the API's fields or the command line's options. */
+const HINTS = new Map([
+  ["steer_unsupported", "Choose Queue or Interrupt instead."],
+  ["payload_too_large", "Shorten the text or remove an attachment."],
+]);
+
 /** A problem document from the API. `status` is 0 if there was no response. */
 export class ApiError extends Error {
   constructor(status, problem, retryAfter = null) {
     super(problem.detail ?? `The API responded with status ${status}.`);
     this.status = status;
     this.code = problem.code;
-    this.hint = problem.hint;
+    this.hint = HINTS.get(problem.code) ?? problem.hint;
     this.retryMs = Number(retryAfter) * 1000 || 0;
   }
 
@@ -68,15 +74,19 @@ export async function request(
 /** @type {<Path extends string>(path: Path, query?: object) => Promise<Fetched<Path>>} */
 export const get = async (path, query) => (await request("GET", apiUrl(path, query))).json();
 export const getText = async (path, query) => (await request("GET", apiUrl(path, query))).text();
+export const getBlob = async (path, query) => (await request("GET", apiUrl(path, query))).blob();
 export const post = async (path, body = {}, headers) => (await request("POST", apiUrl(path), { body, headers })).json();
 export const put = (path, body, query) => request("PUT", apiUrl(path, query), { body });
 export const patch = (path, body, query) => request("PATCH", apiUrl(path, query), { body });
 export const remove = (path, query) => request("DELETE", apiUrl(path, query));
-export const newIdempotencyKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
+export const fileRoute = (session, path) =>
+  `sessions/${session}/files/${path.split("/").map(encodeURIComponent).join("/")}`;
 
-/** Save a response as a file. A plain link could not send the token. */
-export async function download(path, name, query) {
-  const href = URL.createObjectURL(await (await request("GET", apiUrl(path, query))).blob());
+export function saveFile(blob, name) {
+  const href = URL.createObjectURL(blob);
   Object.assign(document.createElement("a"), { href, download: name }).click();
   URL.revokeObjectURL(href);
 }
+
+/** Save a response as a file. A plain link could not send the token. */
+export const download = async (path, name, query) => saveFile(await getBlob(path, query), name);

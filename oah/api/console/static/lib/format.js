@@ -13,7 +13,9 @@ export const cost = ({ cost_usd: known, unpriced_tokens: unpriced = 0 }) =>
   unpriced ? `${dollars(known)} (${compact(unpriced)} tokens have no price)` : dollars(known);
 export const mebibytes = (bytes) => (bytes == null ? NONE : `${number(Math.round(bytes / 2 ** 20))} MiB`);
 export const sum = (items, pick) => items.reduce((total, item) => total + (pick(item) ?? 0), 0);
-export const isFinished = (run) => !["queued", "running", "waiting_tool"].includes(run.status);
+export const UNFINISHED = ["queued", "running", "waiting_tool"];
+export const isFinished = (run) => !UNFINISHED.includes(run.status);
+export const runState = ({ status, recovery }) => (recovery?.state === "quarantined" ? "quarantined" : status);
 
 /** Drop the session's directory or other leading directories, so that a clipped line still shows the file's name. */
 export const shortenPath = (path) => path.replace(/^\/.*?\/ses_\w{26}\//, "").replace(/^\/.+((?:\/[^/]+){3})$/, "…$1");

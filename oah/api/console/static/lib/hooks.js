@@ -77,14 +77,17 @@ export const useList = (path, query) => useApi(path, { limit: 50, ...query, tab:
 /** Return `{run, busy, error, result}` for an action. Polled data reloads after it. */
 export function useAction(action) {
   const [state, setState] = useState({});
+  const running = useRef(false); // A second call can come before the next render.
   async function run(...args) {
-    if (state.busy) return;
+    if (running.current) return;
+    running.current = true;
     setState({ busy: true });
     try {
       setState({ result: await action(...args) });
     } catch (error) {
       setState({ error });
     }
+    running.current = false;
     dispatchEvent(new Event("oah:changed"));
   }
   return { ...state, run };

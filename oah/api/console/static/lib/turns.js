@@ -16,25 +16,41 @@ const append = (earlier, text) => ((earlier ?? "") + text).slice(-MAX_MESSAGE_CH
 
 /** Output can be recorded just before its step's start. Before the agent has started, it cannot be a message. */
 function startStep(entries, step) {
-  const early = entries.at(-1)?.text;
+  const current = entries.filter(({ attempt }) => attempt === step.attempt);
+  const early = current.at(-1)?.text;
   const isPreparing = (each) => isOwnStep(each) && PREPARING_STEPS.includes(each.name);
-  const takesText = early && isPreparing(step) && entries.slice(0, -1).every(isPreparing);
+  const takesText = early && isPreparing(step) && current.slice(0, -1).every(isPreparing);
   return takesText ? [...entries.slice(0, -1), { ...step, log: early }] : [...entries, step];
 }
 
-/** Add an event to the current attempt's list of steps and `{text}` messages. OAH's own steps get a `log`. */
-export function addEvent(entries, { type, data }) {
-  if (type === "run.started") return [];
-  if (type === "run.step_started" && isVisible(data)) return startStep(entries, data);
+/** Add an event to a run's list of steps and `{text}` messages. OAH's own steps get a `log`. */
+export function addEvent(entries, { type, data, attempt }) {
+  if (type === "run.started")
+    return entries.map((each) => (isVisible(each) && !each.outcome ? { ...each, state: "abandoned" } : each));
+  const origin = attempt && { attempt };
+  if (type === "run.step_started" && isVisible(data)) return startStep(entries, { ...data, ...origin });
   if (type === "run.step_finished")
     return entries.map((each) =>
       each.step === data.step ? { ...each, ...data, data: { ...each.data, ...data.data } } : each,
     );
   if (type !== "run.output" || !data.text) return entries;
-  const open = entries.findLast((each) => isOwnStep(each) && !each.outcome);
+  const open = entries.findLast((each) => isOwnStep(each) && !each.outcome && each.attempt === attempt);
   if (open) return entries.map((each) => (each === open ? { ...each, log: append(each.log, data.text) } : each));
-  const earlier = entries.at(-1)?.text;
-  return [...(earlier ? entries.slice(0, -1) : entries), { text: append(earlier, data.text) }];
+  const earlier = entries.at(-1)?.attempt === attempt ? entries.at(-1)?.text : undefined;
+  return [...(earlier ? entries.slice(0, -1) : entries), { text: append(earlier, data.text), ...origin }];
+}
+
+/**
+ * Return how a call has ended, or else what it is doing.
+ * @param {{outcome?: string, state?: string, attempt?: number, ended_at?: string}} step
+ * @param {{status?: string, attempt?: number, cancel_requested_at?: string}} run
+ */
+export function stepState({ outcome, state, attempt, ended_at }, run) {
+  // An agent reports the call that a stop has interrupted as a failure.
+  if (outcome === "failed" && Date.parse(ended_at) >= Date.parse(run.cancel_requested_at)) return "stopped";
+  if (outcome) return outcome;
+  if (state === "abandoned" || attempt < run.attempt) return "abandoned";
+  return { running: "running", waiting_tool: "waiting" }[run.status] ?? "abandoned";
 }
 
 /**
@@ -45,7 +61,8 @@ export function addEvent(entries, { type, data }) {
  */
 export function interleave(steps, entries, reply = "") {
   const final = reply.trim();
-  const messages = entries.flatMap(({ text }, index) => (text?.trim() ? [{ text, next: entries[index + 1] }] : []));
+  const stepAfter = (index) => (entries[index + 1]?.text ? stepAfter(index + 1) : entries[index + 1]);
+  const messages = entries.flatMap(({ text }, index) => (text?.trim() ? [{ text, next: stepAfter(index) }] : []));
   // Output can be recorded before an earlier step, so even the reply may seem to precede a tool call.
   const isLast = (index) => messages.slice(index + 1).every(({ next }) => !next || isOwnStep(next));
   const hasReply = ({ text, next }, index) =>

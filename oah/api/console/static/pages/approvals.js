@@ -4,13 +4,16 @@ import { needsAnswer } from "../components/question.js";
 import { RunNotices } from "../components/reply.js";
 import { Pager } from "../components/table.js";
 import { workspaceName } from "../lib/auth.js";
-import { sessionTitle, shortId } from "../lib/format.js";
+import { sessionPlace, sessionTitle, shortId } from "../lib/format.js";
 import { useApi, useList } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
+import { href } from "../lib/router.js";
 
 function Approval(/** @type {Props} */ { run }) {
   const session = useApi(`sessions/${run.session_id}`, {}, 0).data;
-  const details = html`<small>${run.agent} · ${workspaceName(run.workspace_id)}</small><${RunLink} id=${run.id} />`;
+  const origin = [session && sessionPlace(session), run.agent, workspaceName(run.workspace_id)].filter(Boolean);
+  const details = html`<small>${origin.join(" · ")}</small>
+    <a href=${href(`sessions/${run.session_id}`)}>Open session</a><${RunLink} id=${run.id} />`;
   const title = sessionTitle(session ?? {}) || `Session ${shortId(run.session_id)}`;
   return html`<${Card} title=${title} actions=${details} padded>
     ${run.input !== title && html`<p class="clip muted" title=${run.input}>${run.input}</p>`}

@@ -1,6 +1,6 @@
 // Fleet: pools, workers and scaling decisions.
 import { Badge, Card, Json, Meter, PageHeader, Time } from "../components/basics.js";
-import { ConfirmButton, Dialog, openDialog } from "../components/dialog.js";
+import { ConfirmButton, Dialog, Field, FormButton, openDialog } from "../components/dialog.js";
 import { PagedTable } from "../components/table.js";
 import { post } from "../lib/api.js";
 import { can } from "../lib/auth.js";
@@ -12,12 +12,29 @@ import { href } from "../lib/router.js";
 const EFFECTS = {
   cordon: "No new runs start there. Active runs continue.",
   uncordon: "New runs can start there again.",
-  drain: "No new runs start there. Each worker exits when its runs have finished or its drain deadline has passed.",
+};
+const AT_DEADLINE = {
+  requeue: "Stop them, and start them again on another worker",
+  wait: "Let them finish",
+  fail: "Stop them, and fail them",
 };
 
+function DrainButton({ title, path }) {
+  const drain = ({ minutes, ...options }) => post(path, { deadline_seconds: Math.round(60 * Number(minutes)), ...options });
+  return html`<${FormButton} label="Drain" title=${title} confirm="Drain" action=${drain}>
+    <p>No new runs start there. Each worker exits when it has no runs left.</p>
+    <${Field} label="Deadline in minutes" name="minutes" type="number" min="0" max="10080" step="any" defaultValue="5" required />
+    <${Field} label="Runs that are still active then" name="then" options=${AT_DEADLINE} />
+    <p class="muted">A coding agent that is started again continues its turn. A script starts from the beginning, or fails if its recovery strategy is <code>fail</code>.</p>
+  <//>`;
+}
+
 function commands(kind, id, name, offered) {
-  const button = (command) => html`<${ConfirmButton} label=${words(command)} title="${words(command)} ${kind} ${name}?"
-    text=${EFFECTS[command]} action=${() => post(`${kind}s/${encodeURIComponent(id)}/${command}`)} />`;
+  function button(command) {
+    const [title, path] = [`${words(command)} ${kind} ${name}?`, `${kind}s/${encodeURIComponent(id)}/${command}`];
+    if (command === "drain") return html`<${DrainButton} title=${title} path=${path} />`;
+    return html`<${ConfirmButton} label=${words(command)} title=${title} text=${EFFECTS[command]} action=${() => post(path)} />`;
+  }
   return html`<div class="actions">${Object.keys(offered)
     .filter((command) => offered[command])
     .map(button)}</div>`;
@@ -26,14 +43,17 @@ function commands(kind, id, name, offered) {
 const slots = (used, total) => html`<${Meter} value=${used} max=${total} label="${used} / ${total}" />`;
 
 function Pools() {
+  const pauses = useApi("pauses").data?.items ?? [];
+  const isPaused = (pool) => pauses.some(({ kind, name }) => kind === "all" || (kind === "pool" && name === pool));
   const actions = ({ pool, workers, cordoned }) =>
     commands("pool", pool, pool, { cordon: cordoned < workers, uncordon: cordoned, drain: workers });
   /** @type {Columns<"Pool">} */
   const columns = {
-    Pool: (row) => html`<a href=${href("fleet", { pool: row.pool })}><strong>${row.pool}</strong></a>`,
+    Pool: (row) => html`<a href=${href("fleet", { pool: row.pool })}><strong>${row.pool}</strong></a>
+      ${isPaused(row.pool) && html` <${Badge} state="paused" />`}`,
     Workers: (row) => number(row.workers),
     Desired: (row) => row.desired,
-    Slots: (row) => slots(row.slots - row.idle_slots, row.slots),
+    Slots: (row) => slots(row.running, row.slots),
     "Ready sessions": (row) => number(row.ready),
     "Oldest wait": (row) => duration(row.oldest_wait_seconds),
     "Wait p95": (row) => duration(row.wait_p95_seconds),

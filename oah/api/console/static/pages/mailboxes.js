@@ -1,9 +1,10 @@
 // One workspace's mailboxes and their messages.
-import { Card, Code, Loaded, PageHeader, Time } from "../components/basics.js";
+import { ActionButton, Card, Code, Facts, Loaded, PageHeader, Time } from "../components/basics.js";
 import { Dialog, DialogButton } from "../components/dialog.js";
 import { Filters, PagedTable, workspaceFilter } from "../components/table.js";
+import { saveFile } from "../lib/api.js";
 import { can } from "../lib/auth.js";
-import { number } from "../lib/format.js";
+import { count, number } from "../lib/format.js";
 import { useApi, useList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { href } from "../lib/router.js";
@@ -30,11 +31,20 @@ export function Mailboxes({ query }) {
     <//>`;
 }
 
+/** Valid UTF-8 can still be binary. Its control characters would be invisible. */
+const isReadable = (text) => text !== undefined && !/(?![\t\n\r])\p{Cc}/u.test(text);
+
+function Content(/** @type {Doc<"EncodedMessage">} */ { seq, sender, key, headers, size, payload, payload_base64 }) {
+  const bytes = () => payload ?? Uint8Array.from(atob(payload_base64), (character) => character.charCodeAt(0));
+  const named = Object.entries(headers).map(([name, values]) => [`Header ${name}`, values.join(", ")]);
+  return html`<${Facts} items=${{ Sender: sender, Key: key, ...Object.fromEntries(named) }} />
+    ${isReadable(payload) ? html`<${Code} text=${payload} />` : html`<p>Binary content, ${count(size, "byte")}.</p>`}
+    <div><${ActionButton} label="Download" action=${() => saveFile(new Blob([bytes()]), `message-${seq}.bin`)} /></div>`;
+}
+
 const Message = ({ path, seq, workspace }) =>
   html`<${Dialog} title="Message ${seq}">
-    <${Loaded} resource=${useApi(`${path}/${seq}`, { workspace }, 0)}>
-      ${({ payload, payload_base64 }) => html`${payload_base64 && html`<p>Binary content, in base64:</p>`}<${Code} text=${payload ?? payload_base64} />`}
-    <//>
+    <${Loaded} resource=${useApi(`${path}/${seq}`, { workspace }, 0)}>${Content}<//>
   <//>`;
 
 export function Mailbox({ id, query }) {
@@ -43,6 +53,7 @@ export function Mailbox({ id, query }) {
   const columns = {
     Number: (row) => row.seq,
     Priority: (row) => row.priority,
+    Sender: (row) => row.sender && html`<span class="clip" title=${row.sender}>${row.sender}</span>`,
     Tags: (row) => row.tags.join(", ") || null,
     Bytes: (row) => number(row.size),
     Sent: (row) => html`<${Time} at=${row.sent_at} />`,

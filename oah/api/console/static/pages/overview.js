@@ -29,15 +29,18 @@ const PROBLEM_PAGES = {
   dead_letters: "recovery?tab=dead_letters",
 };
 
+/** The sum of the pools on the Fleet page. */
 function Slots() {
-  const queue = useApi("queue").data;
-  const value = queue ? `${queue.globalBusySlots} / ${queue.globalSlotCapacity}` : number(null);
+  const pools = useApi("pools").data?.items;
+  const total = (field) => sum(pools, (pool) => pool[field]);
+  const value = pools ? `${total("running")} / ${total("slots")}` : number(null);
   return html`<${Stat} label="Slots in use" value=${value}
-    note=${queue && `on ${count(queue.globalActiveWorkers, "worker")}`} to="#/fleet" />`;
+    note=${pools && `on ${count(total("workers"), "worker")}`} to="#/fleet" />`;
 }
 
 function Activity(/** @type {Props} */ { activity: { queued, running, waiting, buckets }, minutes }) {
   const runs = (status) => href("runs", { status });
+  const ended = (status) => href("runs", { status, ended_since: `${minutes}m` });
   const total = (field) => number(sum(buckets, (bucket) => bucket[field]));
   const period = PERIODS[minutes].toLowerCase();
   const interval = html`<small>Runs per ${duration((minutes * 60) / buckets.length).split(" ")[0]}</small>`;
@@ -45,8 +48,8 @@ function Activity(/** @type {Props} */ { activity: { queued, running, waiting, b
       <${Stat} label="Queued" value=${number(queued)} note="including delayed runs" to=${runs("queued")} />
       <${Stat} label="Running" value=${number(running)} note="${number(waiting)} more waiting" to=${runs("running")} />
       ${can("operate") && html`<${Slots} />`}
-      <${Stat} label="Completed" value=${total("completed")} note=${period} to=${runs("completed")} />
-      <${Stat} label="Failed" value=${total("failed")} note=${period} to=${runs("failed,timed_out")} />
+      <${Stat} label="Completed" value=${total("completed")} note=${period} to=${ended("completed")} />
+      <${Stat} label="Failed" value=${total("failed")} note=${period} to=${ended("failed,timed_out")} />
     </div>
     <div class="columns">
       <${Card} title="Throughput" actions=${interval}>

@@ -14,11 +14,10 @@ import {
   Tabs,
   Time,
 } from "../components/basics.js";
-import { BatchButton, REDRIVE, requeueListed, requeueMatching } from "../components/batch.js";
-import { ConfirmButton, Dialog, openDialog } from "../components/dialog.js";
+import { BatchButton, DismissButton, REDRIVE, requeueListed, requeueMatching } from "../components/batch.js";
+import { Dialog, openDialog } from "../components/dialog.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Filters, PagedTable, stateOptions, workspaceFilter } from "../components/table.js";
-import { post } from "../lib/api.js";
 import { can } from "../lib/auth.js";
 import { describeChanges, keyName, number, shortId, words, workerName } from "../lib/format.js";
 import { useApi, useList, useSelectableList } from "../lib/hooks.js";
@@ -41,7 +40,7 @@ function Summary(/** @type {Doc<"RecoveryOverview">} */ { counts, reasons, ...ti
   };
   return html`<div class="stats">
       ${stat("quarantined", "need an operator's decision")} ${stat("requeued", "returned to the queue")}
-      ${stat("failed", "not repeated, by policy")}
+      ${stat("failed", "dismissed, or not repeated by policy")}
     </div>
     ${
       reasons.length > 0 &&
@@ -66,10 +65,7 @@ function Quarantine({ query }) {
     Recoveries: (run) => run.recovery_attempts,
     Note: (run) => run.note && html`<div class="wrap">${run.note}</div>`,
     Quarantined: (run) => html`<${Time} at=${run.ended_at} />`,
-    Actions:
-      can("operate") &&
-      (({ id }) => html`<${ConfirmButton} label="Dismiss" title="Dismiss this run?"
-      text="It leaves quarantine and stays failed." action=${() => post(`runs/${id}/dismiss`)} />`),
+    Actions: can("operate") && (({ id }) => html`<${DismissButton} id=${id} />`),
   };
   const actions = html`<${BatchButton} label="Requeue selected" operation=${requeueListed(QUARANTINED)}
       selection=${selection} />
@@ -128,6 +124,9 @@ const AuditDetails = ({ action, data }) =>
 
 function AuditLog({ query }) {
   const keys = useApi(can("admin") && "keys", {}, 0).data?.items ?? [];
+  // The table shows a key by its name, so the filter takes that name too.
+  const key = keys.findLast(({ name }) => name === query.actor);
+  const records = useList("audit", { ...query, ...(key && { actor: `key:${key.id}` }) });
   const fields = {
     action: { label: "Action" },
     actor: { label: "Actor" },
@@ -145,7 +144,7 @@ function AuditLog({ query }) {
   };
   return html`<${Card}>
     <${Filters} fields=${fields} />
-    <${PagedTable} resource=${useList("audit", query)} columns=${columns} empty="No audit records found" />
+    <${PagedTable} resource=${records} columns=${columns} empty="No audit records found" />
   <//>`;
 }
 

@@ -12,7 +12,7 @@ import {
   Tabs,
   Time,
 } from "../components/basics.js";
-import { BatchButton, CANCEL, REQUEUE } from "../components/batch.js";
+import { BatchButton, CANCEL, DismissButton, REQUEUE } from "../components/batch.js";
 import { Diff } from "../components/diff.js";
 import { Playback } from "../components/playback.js";
 import { Reply, RunNotices } from "../components/reply.js";
@@ -28,6 +28,7 @@ import {
   isFinished,
   mebibytes,
   number,
+  runState,
   shortId,
   words,
   workerName,
@@ -48,7 +49,7 @@ function Summary(/** @type {Props} */ { run }) {
     Worker: workerName(run.worker_id),
     Attempts: run.attempt,
     "Exit code": run.exit_code,
-    "Error code": run.error?.code,
+    Error: run.error && html`<span title=${run.error.code}>${words(run.error.code)}</span>`,
     Recovery: run.recovery?.state && html`<${Badge} state=${run.recovery.state} />`,
     Created: Time({ at: run.created_at }),
     Ended: Time({ at: run.ended_at }),
@@ -85,10 +86,11 @@ const TABS = { summary: Summary, diff: Diff, terminal: LiveTerminal, playback: P
 
 function RunView(/** @type {Props} */ { run }) {
   const [operation, scope] = isFinished(run) ? [REQUEUE, "operate"] : [CANCEL, "run"];
-  return html`<${PageHeader} title="Run ${shortId(run.id)}" state=${run.status} description=${html`<span
+  return html`<${PageHeader} title="Run ${shortId(run.id)}" state=${runState(run)} description=${html`<span
     class="id">${run.id}</span>`}>
       <a class="button" href="#/sessions/${run.session_id}">Open session</a>
       ${can(scope) && html`<${BatchButton} operation=${operation} rows=${[run]} />`}
+      ${can("operate") && runState(run) === "quarantined" && html`<${DismissButton} id=${run.id} />`}
     <//>
     <${RunNotices} run=${run} />
     <${Tabs} tabs=${TABS} run=${run} />`;

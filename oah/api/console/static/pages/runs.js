@@ -1,6 +1,6 @@
 // The list of runs, with filters and batch actions.
 import { Card, PageHeader } from "../components/basics.js";
-import { BatchButton, cancelListed, REQUEUE } from "../components/batch.js";
+import { BatchButton, cancelListed, cancelMatching, REQUEUE, requeueMatching } from "../components/batch.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import {
   Filters,
@@ -12,7 +12,7 @@ import {
   workspaceFilter,
 } from "../components/table.js";
 import { can } from "../lib/auth.js";
-import { number } from "../lib/format.js";
+import { number, UNFINISHED } from "../lib/format.js";
 import { useApi, useSelectableList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { href } from "../lib/router.js";
@@ -33,6 +33,24 @@ function Counts() {
     .map(link);
 }
 
+const UNIT_MS = { m: 60_000, h: 3_600_000, d: 86_400_000 };
+
+/** Turn a list's parameters into a requeue's filter. The list's `since` means a run's creation, and a requeue's its end. */
+function toRequeueFilter(/** @type {Record<string, string>} */ { since, status, ...filter }) {
+  const [, amount, unit] = /^(\d+)([mhd])$/.exec(since) ?? [];
+  const created_after = unit ? new Date(Date.now() - Number(amount) * UNIT_MS[unit]).toISOString() : since;
+  return { ...filter, created_after, status: status?.split(",").filter((each) => !UNFINISHED.includes(each)) };
+}
+
+/** The actions on all pages of a filtered list. Each is offered if the status filter leaves runs for it. */
+function MatchingActions({ query: { cursor: _cursor, limit: _limit, ...filter } }) {
+  if (!Object.keys(filter).length) return null;
+  const allows = (unfinished) => filter.status?.split(",").some((each) => UNFINISHED.includes(each) === unfinished) ?? true;
+  const requeue = requeueMatching(toRequeueFilter(filter));
+  return html`${can("run") && allows(true) && html`<${BatchButton} label="Cancel all matching" operation=${cancelMatching(filter)} />`}
+    ${can("operate") && allows(false) && html`<${BatchButton} label="Requeue all matching" operation=${requeue} />`}`;
+}
+
 export function Runs({ query }) {
   const [runs, selection] = useSelectableList("runs", query);
   const failures = useApi("runs", { status: "failed,timed_out", limit: 200 }, 0).data?.items ?? [];
@@ -50,6 +68,7 @@ export function Runs({ query }) {
     session: query.session && { label: "Session" },
     workspace: workspaceFilter(),
     since: SINCE,
+    ended_since: query.ended_since && { label: "Ended within" },
   };
   return html`<${PageHeader} title="Runs" description="Every prompt and command, newest first.">
       <${Counts} />
@@ -59,6 +78,7 @@ export function Runs({ query }) {
       }
       ${can("run") && html`<${BatchButton} operation=${cancelListed(query)} selection=${selection} />`}
       ${can("operate") && html`<${BatchButton} operation=${REQUEUE} selection=${selection} />`}
+      ${!selection.rows.length && html`<${MatchingActions} query=${query} />`}
     <//>
     <${Card}>
       <${Filters} fields=${fields} />

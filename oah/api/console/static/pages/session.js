@@ -8,6 +8,7 @@ import {
   Facts,
   Labels,
   Loaded,
+  Notice,
   PageHeader,
   RunLink,
   SessionLink,
@@ -38,6 +39,7 @@ import {
 } from "../lib/format.js";
 import { useAction, useApi, useResource } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
+import { postOnce } from "../lib/requests.js";
 import { href, withQuery } from "../lib/router.js";
 import { isAutomaticReview, listForgeLinks, reviewName } from "../lib/watched.js";
 
@@ -48,7 +50,7 @@ const isWritable = (session) => can("run") && session.state === "open";
 /** The buttons push only `diff`, the whole change that the page shows. Without one, they are absent. */
 function Publishing(/** @type {Props} */ { session, diff, writable }) {
   const { id, checkout } = session;
-  const publish = useAction((pull_request) => post(`sessions/${id}/publish`, { pull_request, require_diff: diff.id }));
+  const publish = useAction((pull_request) => postOnce(`sessions/${id}/publish`, { pull_request, require_diff: diff.id }));
   const link = checkout.pull_request_url;
   return html`<div class="row spread">
     <div class="row">
@@ -69,6 +71,11 @@ function Publishing(/** @type {Props} */ { session, diff, writable }) {
   <${ErrorNotice} error=${publish.error} />`;
 }
 
+const Inherited = (/** @type {Props} */ { session }) =>
+  html`<${Notice} tone="info" title="This fork has the changes of its source">
+    They are in session <${SessionLink} id=${session.forked_from} />. After its first turn, this fork shows and publishes them too.
+  <//>`;
+
 function Changes(/** @type {Props} */ { session, latest, query }) {
   const chosen = useApi(query.run && `runs/${encodeURIComponent(query.run)}`, {}, 0).data;
   // A newer diff waits while a comment is being typed, because it would replace the text area.
@@ -85,6 +92,7 @@ function Changes(/** @type {Props} */ { session, latest, query }) {
       Changes of run ${shortId(run.id)}${whole && html`<a href=${withQuery({ run: null })}>Show the whole session</a>`}
     </small>`
     }
+    ${!run && session.forked_from && html`<${Inherited} session=${session} />`}
     <div class="review">
       <${Diff} run=${run ?? {}} whole=${run === whole} commentable=${can("run")} current=${run === whole || run?.id === runs[0]?.id}>
         <${ViewToggle} name="wide" label="Wide" />

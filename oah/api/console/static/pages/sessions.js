@@ -48,7 +48,7 @@ function Change(/** @type {Props} */ { session }) {
   return html`<span title=${repository.url}>${repositoryName(repository.url)}</span>
     <small class="row">
       ${repository.check && checkout && html`<${Badge} state="check_${checkout.check}" />`}
-      ${link ? html`<${ExternalLink} to=${link}>Pull request #${link.split("/").pop()}<//>` : checkout?.published_commit && "Pushed"}
+      ${link ? html`<${ExternalLink} to=${link}>Pull request #${link.split("/").pop()}<//>` : checkout?.published_commit && `Last pushed ${checkout.published_commit.slice(0, 8)}`}
     </small>`;
 }
 

@@ -4,7 +4,7 @@ import { ConfirmButton, Field, FormButton, withoutBlanks } from "../components/d
 import { PagedTable, stateOptions } from "../components/table.js";
 import { get, patch, post, put, remove } from "../lib/api.js";
 import { can, workspaceName, workspaces } from "../lib/auth.js";
-import { cost, dollars, number, tokens, words } from "../lib/format.js";
+import { actorName, cost, dollars, number, tokens, words } from "../lib/format.js";
 import { useApi, useList, useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { navigate, withQuery } from "../lib/router.js";
@@ -41,10 +41,20 @@ function RepositoryForm({ workspace, stored = /** @type {any} */ ({}), ...button
   <//>`;
 }
 
+/** Name the schedules whose firings need a repository. */
+function Dependents({ workspace, name }) {
+  const schedules = useApi("schedules", { workspace, limit: 500 }, 0).data?.items ?? [];
+  const uses = (/** @type {any} */ { repository }) => (repository?.name ?? repository) === name;
+  const names = schedules.filter(({ session }) => uses(session ?? {})).map((each) => each.name);
+  return html`Its sessions and its secret are kept.
+    ${names.length > 0 && html` <strong>These schedules use it, and will no longer run: ${names.join(", ")}.</strong>`}`;
+}
+
 function Repositories({ workspace }) {
   const actions = (row) => html`<div class="actions">
     <${RepositoryForm} label="Edit" title="Edit ${row.name}" workspace=${workspace} stored=${row} />
-    <${ConfirmButton} about=${about(workspace)} label="Delete" title="Delete ${row.name}?" text="Its sessions and its secret are kept."
+    <${ConfirmButton} about=${about(workspace)} label="Delete" title="Delete ${row.name}?" 
+      text=${html`<${Dependents} workspace=${workspace} name=${row.name} />`}
       action=${() => remove(item("repositories", row.name), { workspace })} />
   </div>`;
   /** @type {Columns<"RepositoryOptions">} */
@@ -121,13 +131,20 @@ function Keys({ workspace }) {
 }
 
 function Webhooks({ workspace, query }) {
-  const create = html`<${FormButton} about=${about(workspace)} label="Add webhook" reveals action=${({ url }) => post("webhooks", { url, workspace })}>
+  // A second webhook for a URL, as after a lost response, would deliver each event twice.
+  async function add({ url }) {
+    const { items } = await get("webhooks", { workspace, limit: 500 });
+    if (items.some((each) => each.url === url)) throw new Error("This URL has a webhook already.");
+    return post("webhooks", { url, workspace });
+  }
+  const create = html`<${FormButton} about=${about(workspace)} label="Add webhook" reveals action=${add}>
     <${Field} label="URL" name="url" type="url" required />
   <//>`;
   /** @type {Columns<"Webhook">} */
   const columns = {
     URL: (row) => clipped(row.url),
-    State: (row) => html`<${Badge} state=${row.active ? "active" : "paused"} />`,
+    State: (row) => html`<${Badge} state=${row.active ? "active" : row.off_reason ? "disabled" : "paused"} />
+      ${!row.active && row.off_reason && html`<div class="wrap"><small>${row.off_reason}</small></div>`}`,
     Failures: (row) => row.failures,
     Actions: ({ id, active }) => html`<div class="actions">
       <${ActionButton} label=${active ? "Pause" : "Resume"} action=${() => patch(item("webhooks", id), { active: !active })} />
@@ -139,25 +156,41 @@ function Webhooks({ workspace, query }) {
   <//>`;
 }
 
+/** `kind` is a field of the usage document. The form's edits go on top of the budget as it is stored at that time. */
+function BudgetCard({ workspace, kind, title, path, budget, removal, facts }) {
+  async function save(values, edits) {
+    const stored = (await get(`workspaces/${workspace}/usage`))[kind];
+    const { period, max_tokens, max_cost_usd } = stored ? { ...stored, ...edits } : values;
+    await put(path, { period, max_tokens: max_tokens || null, max_cost_usd: max_cost_usd || null });
+  }
+  const actions = html`<${FormButton} about=${about(workspace)} label="Set ${title.toLowerCase()}" action=${save}>
+      <${Field} label="Period" name="period" options=${stateOptions(budget?.period ?? "month", "month", "week", "day")} />
+      <${Field} label="Tokens" name="max_tokens" type="number" min="1" defaultValue=${budget?.max_tokens} />
+      <${Field} label="Cost in US dollars" name="max_cost_usd" type="number" min="0" step="any" defaultValue=${budget?.max_cost_usd} />
+    <//>
+    ${budget && html`<${ConfirmButton} about=${about(workspace)} label="Remove" title="Remove the ${title.toLowerCase()}?" text=${removal} action=${() => remove(path)} />`}`;
+  const limits = {
+    Period: budget ? words(budget.period) : "No budget is set",
+    "Token limit": number(budget?.max_tokens),
+    "Cost limit": dollars(budget?.max_cost_usd),
+    ...facts,
+    Resets: Time({ at: budget?.resets_at }),
+  };
+  return html`<${Card} title=${title} actions=${can("admin") && actions} padded><${Facts} items=${limits} /><//>`;
+}
+
 function Budget({ workspace }) {
-  const path = `workspaces/${workspace}/budget`;
-  function show(/** @type {Doc<"WorkspaceUsage">} */ { budget, usage }) {
-    const actions = html`<${FormButton} about=${about(workspace)} label="Set budget" action=${(values) => put(path, withoutBlanks(values))}>
-        <${Field} label="Period" name="period" options=${stateOptions(budget?.period ?? "month", "month", "week", "day")} />
-        <${Field} label="Tokens" name="max_tokens" type="number" min="0" defaultValue=${budget?.max_tokens} />
-        <${Field} label="Cost in US dollars" name="max_cost_usd" type="number" min="0" step="any" defaultValue=${budget?.max_cost_usd} />
-      <//>
-      ${budget && html`<${ConfirmButton} about=${about(workspace)} label="Remove" title="Remove the budget?" text="Held runs will start." action=${() => remove(path)} />`}`;
-    const facts = {
-      Period: budget ? words(budget.period) : "No budget is set",
+  function show(/** @type {Doc<"WorkspaceUsage">} */ { budget, person_budget: personal, usage }) {
+    const used = {
       "Tokens used": tokens(budget?.used ?? usage),
-      "Token limit": number(budget?.max_tokens),
       Cost: cost(budget?.used ?? usage),
-      "Cost limit": dollars(budget?.max_cost_usd),
       State: budget?.exhausted && "Exhausted: new runs wait",
-      Resets: Time({ at: budget?.resets_at }),
     };
-    return html`<${Card} title="Budget" actions=${can("admin") && actions} padded><${Facts} items=${facts} /><//>`;
+    const exhausted = { "Used up by": personal?.exhausted_by.map(actorName).join(", ") || null };
+    return html`<${BudgetCard} workspace=${workspace} kind="budget" title="Budget" budget=${budget} facts=${used}
+        path="workspaces/${workspace}/budget" removal="Held runs will start." />
+      <${BudgetCard} workspace=${workspace} kind="person_budget" title="Limit per person" budget=${personal} facts=${exhausted}
+        path="workspaces/${workspace}/budget/per-person" removal="Everybody can submit runs again." />`;
   }
   return html`<${Loaded} resource=${useApi(`workspaces/${workspace}/usage`)}>${show}<//>`;
 }
