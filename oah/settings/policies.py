@@ -193,7 +193,7 @@ class WatchSettings(Section):
     poll_seconds: float = Field(default=30, ge=1, le=600)
     """How often the leader polls each watched repository. Among many repositories, quiet ones are polled less often."""
     console_url: str | None = Field(default=None, pattern=r"^https?://[^\s()@]+$")
-    """Address at which people reach the API, for the links in status comments and webhooks. Defaults to `api_url`."""
+    """Address at which people reach the API, for the links on forges and in webhooks. Defaults to `api_url`."""
 
 
 class MailSettings(Section):

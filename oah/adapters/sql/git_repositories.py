@@ -14,8 +14,9 @@ from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.pull_requests import record_opening
 from oah.adapters.sql.schema.results import repositories
 from oah.adapters.sql.schema.runs import runs, sessions
+from oah.adapters.sql.workspace_usage import find_responsible_actor
 from oah.core.model.fields import REPOSITORY_SHAPE
-from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.repositories.repository import Checkout, FileCopy, decode_repository, from_stored
 from oah.core.model.runs.report import DiffSummary, report_from_dict
 from oah.core.model.stored import pick
@@ -138,6 +139,10 @@ class GitDefinitionRepository(Repository):
                 fields = decode_repository(stored)
                 served.append(SpareKey(workspace_id, fields["url"], fields.get("name")))
         return served
+
+    def find_requester(self, run_id: RunId) -> str | None:
+        with self._database.read() as connection:
+            return find_responsible_actor(self._database.statements(connection), run_id)
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
         with self._database.read() as connection:

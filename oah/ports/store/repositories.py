@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Protocol
 
-from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.repositories.repository import Checkout, FileCopy
 from oah.core.model.runs.report import DiffSummary
 from oah.core.policy.storage.spare_directories import SpareKey
@@ -37,6 +37,9 @@ class RepositoryStore(Protocol):
 
     def list_served(self, pool: str) -> list[SpareKey]:
         """Return the repository of each of a pool's recent sessions that has checked one out, newest first."""
+
+    def find_requester(self, run_id: RunId) -> str | None:
+        """Return the actor for whom a run works. For a run that an agent has submitted, that is an ancestor's actor."""
 
     def last_session_diff(self, session_id: SessionId) -> DiffSummary | None:
         """Return the diff of all of a session's work, as its latest run captured it."""

@@ -57,6 +57,12 @@ class AttemptTools(SetupTools, Protocol):
     def list_uploads(self) -> Collection[str]:
         """Return the paths that were uploaded to the session since the run started."""
 
+    def list_requesters(self) -> list[str | None]:
+        """Return the actor for whom the run works, and the one that has created its session."""
+
+    def locate_session(self) -> str:
+        """Return the address of the session in the console."""
+
     def secret(self, name: str) -> str:
         """Return a secret's current value. For a GitHub App's key, return a token instead."""
 

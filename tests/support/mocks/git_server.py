@@ -23,6 +23,7 @@ class Server:
         git(root, "clone", "-q", "--bare", str(self.clone), str(self.path))
         self.git("remote", "add", "origin", str(self.path))
         self.pull_requests = []
+        self.private = True
         self.after_call = lambda: None
 
     def git(self, *arguments):
@@ -92,6 +93,9 @@ class Server:
 
     def read(self, repository, token, url):
         return next(each.state for each in self.pull_requests if each.url == url)
+
+    def is_private(self, repository, token):
+        return self.private
 
     def list_comments(self, repository, token, url):
         return []

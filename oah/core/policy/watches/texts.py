@@ -9,6 +9,7 @@ from dataclasses import replace
 from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
 from oah.core.model.repositories.repository import HeldCommit
 from oah.core.model.runs.run import RunStatus
+from oah.core.model.sessions.session import locate_session
 from oah.core.model.watches.forge import Comment
 from oah.core.model.watches.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
 from oah.core.parsing.forge_text import defuse, fence, one_line, printable, span
@@ -323,7 +324,7 @@ def _describe_base(view: ThreadView) -> str:
 
 
 def _link_session(view: ThreadView, text: str, session_id: str) -> str:
-    return f"[{text}]({view.console_url.rstrip('/')}/console/#/sessions/{session_id})"
+    return f"[{text}]({locate_session(view.console_url, session_id)})"
 
 
 def _describe_past_reviews(view: ThreadView) -> str:

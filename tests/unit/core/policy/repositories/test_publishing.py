@@ -191,10 +191,10 @@ def test_reply_is_quoted_and_cut():
 
 
 def test_footer_has_the_notes_the_closed_issue_and_the_session():
-    text, session = publishing.add_footer("Body", "ses_1").split("\n\n")
-    assert (text, session) == ("Body", "OAH session `ses_1`")
-    parts = publishing.add_footer("Body", "ses_1", ["one", "two"], closes=7).split("\n\n")
-    assert parts == [text, "**Note:** one.", "**Note:** two.", "Closes #7", session]
+    text, *footer = publishing.add_footer("Body", "ses_1", "Requested").split("\n\n")
+    assert (text, footer) == ("Body", ["Requested", "OAH session `ses_1`"])
+    parts = publishing.add_footer("Body", "ses_1", "Requested", ["one", "two"], closes=7).split("\n\n")
+    assert parts == [text, "**Note:** one.", "**Note:** two.", "Closes #7", *footer]
 
 
 @pytest.mark.parametrize(
