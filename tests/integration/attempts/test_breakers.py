@@ -121,6 +121,18 @@ def test_rejected_key_is_named_and_cured_beside_a_full_peer(site, backlog, strat
     eventually(lambda: advance(site) or {site.status(run) for run in held} == {"completed"}, within=120, every=0.3)
 
 
+def test_batch_that_fits_in_the_free_slots_loses_no_more_runs_than_a_larger_one(site):
+    site.client.set_secret("model-key", "bad-dummy-key")
+    site.agent.default = lambda turn: hold(turn, within=60) or REJECTED
+    runs = queue(site, 12, env=KEY)
+    site.start_worker(settings={"worker": {"slots": 13}})
+    eventually(lambda: len(site.agent.held) == len(runs), within=30)
+    for number, turn in enumerate(list(site.agent.held), 1):
+        turn.released = True
+        eventually(lambda ended=number: sum(bool(site.client.attempts(run)[0]["outcome"]) for run in runs) == ended)
+    assert [site.status(run) for run in runs].count("failed") == 3
+
+
 def test_pause_keeps_the_breaker_its_backlog_and_its_running_trial(site):
     def pause_and_fail(turn):
         site.client.pause("workspace", "default")
