@@ -63,6 +63,8 @@ class Result:
     idle_slot_hours: float = 0
     crashed_workers: float = 0
     harmless_in_quarantine: float = 0
+    harmless_without_attempts: float = 0
+    """Harmless runs that completed, but that one more loss would have quarantined."""
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -136,6 +138,8 @@ class Simulation:
                 self._review()
             self._claim()
             self._skip_to_next_event(list(outages))
+        exhausted = (run for run in self._runs if run.record.is_on_last_attempt and not run.is_harmful)
+        self._result.harmless_without_attempts = sum(1 for _ in exhausted)
         return self._result
 
     def _advance(self, worker: Worker, outage: Fault | None) -> None:
@@ -215,7 +219,7 @@ class Simulation:
         return [each for each in self._workers if each.ready_at <= self._now and len(each.runs) < self._scenario.slots]
 
     def _claim(self) -> None:
-        """Start the cleared runs first, which fill one worker after the other. Spread the others evenly."""
+        """Start the cleared runs first, and spread all runs evenly."""
         workers = self._list_open_workers()
         refused = set()
         for run in sorted(self._queue, key=lambda each: not each.is_cleared) if workers else ():
@@ -225,7 +229,7 @@ class Simulation:
             if not candidates:
                 refused.add((run.is_suspect, run.is_cleared))
                 continue
-            worker = candidates[0] if run.is_cleared else min(candidates, key=lambda each: len(each.runs))
+            worker = min(candidates, key=lambda each: len(each.runs))
             seconds = self._random.randint(*self._scenario.strikes_after) if run.is_harmful else run.seconds_left
             run.due_at = self._now + seconds
             worker.runs.append(run)
@@ -252,6 +256,7 @@ def average(scenario: Scenario, rule: Rule, seeds: int) -> Result:
         fmean(each.idle_slot_hours for each in results),
         fmean(each.crashed_workers for each in results),
         fmean(each.harmless_in_quarantine for each in results),
+        fmean(each.harmless_without_attempts for each in results),
     )
 
 
@@ -270,15 +275,17 @@ def list_scenarios() -> Iterator[Scenario]:
 @click.option("--seeds", default=20, show_default=True, help="Number of repetitions of each scenario.")
 def main(seeds: int) -> None:
     """Print a table with the costs of each scenario, as `0.10.0 → now`."""
-    click.echo("| Outages | Harmful runs | Idle slot hours | Crashed workers | Harmless runs in quarantine |")
-    click.echo("|---|---|---|---|---|")
+    harmless = "Harmless runs in quarantine | Harmless runs without an attempt left"
+    click.echo(f"| Outages | Harmful runs | Idle slot hours | Crashed workers | {harmless} |")
+    click.echo("|---|---|---|---|---|---|")
     for each in list_scenarios():
         old, new = (average(each, rule, seeds) for rule in (find_suspects_of_0_10, suspects.find_suspects))
         harm = "{} × {} after {} to {} s".format(each.harmful, each.harm, *each.strikes_after) if each.harmful else ""
         click.echo(
             f"| {', '.join(each.outages)} | {harm} | {old.idle_slot_hours:.1f} → {new.idle_slot_hours:.1f} "
             f"| {old.crashed_workers:.1f} → {new.crashed_workers:.1f} "
-            f"| {old.harmless_in_quarantine:.1f} → {new.harmless_in_quarantine:.1f} |"
+            f"| {old.harmless_in_quarantine:.1f} → {new.harmless_in_quarantine:.1f} "
+            f"| {old.harmless_without_attempts:.1f} → {new.harmless_without_attempts:.1f} |"
         )
 
 

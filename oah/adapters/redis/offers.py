@@ -34,6 +34,7 @@ class RedisOffers:
         An offer with no capacity is withdrawn instead, unless the worker is making room for a large agent.
         """
         data = {"slots": offer.slots, "load": offer.load, "room": dict(offer.room), "making_room": offer.making_room}
+        data["takes_resumed"] = offer.takes_resumed
         text = json.dumps(data) if offer.room or offer.making_room else None
         fixed: list[Value] = [pool, offer.worker_id, text, as_ms(ttl)]
         call = ScriptCall("offer", fixed, {"pick": [(str(lane), ready_class.value) for lane, ready_class in picks]})
@@ -59,6 +60,7 @@ def _decode_peers(words: Sequence[str]) -> Iterator[PeerOffer]:
                 load=int(data["load"]),
                 room=room,
                 making_room=data.get("making_room") is True,
+                takes_resumed=data.get("takes_resumed") is True,  # Workers of 0.11.0 do not say.
             )
             yield PeerOffer(offer, int(expires_ms))
         except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):

@@ -75,6 +75,12 @@ class RedisRegistry:
         """Return the workers whose reports have expired."""
         return self._list_worker_ids(expired=True)
 
+    def measure_silences(self, workers: Sequence[WorkerId]) -> dict[WorkerId, timedelta]:
+        """Return the time since each registered worker's last report, by the Redis clock."""
+        call = ScriptCall("silences", groups={"worker": [(each,) for each in workers]})
+        ages = map(maybe_from_ms, self._connection.run_scripts(None, [call])[0][1:])
+        return {worker: age for worker, age in zip(workers, ages, strict=True) if age is not None}
+
     def expire_reports(self, workers: Sequence[WorkerId]) -> None:
         """Delete the workers' reports, as their expiry would."""
         if workers:

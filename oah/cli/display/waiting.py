@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -75,9 +75,9 @@ def _report_changes(client: Client, run_id: str, done: threading.Event, *, queue
 
 
 def get_wait_code(run: documents.Run) -> str | None:
-    """Return the code of a run's wait reason, if it has one."""
-    reason = run.get("wait_reason")
-    return reason["code"] if reason else None
+    """Return the code of a run's wait reason, if it has one. A run that is kept from idle slots shows `suspect`."""
+    reason: Mapping[str, Any] = run.get("wait_reason") or {}  # Each code has its own further fields.
+    return "suspect" if "suspect" in reason.get("limited_by", ()) else reason.get("code")
 
 
 def describe_state(run: documents.Run) -> str:

@@ -86,6 +86,7 @@ class Dispatch:
             rules=context.rules,
             worker_id=context.worker_id,
             is_accepting=lambda: intake.accepting and not intake.is_backing_off,
+            takes_resumed=lambda: intake.takes_released and not table.suspects,
             wake=claim_thread.wake,
             retry_claim=signals.work_ready,
         )

@@ -277,7 +277,9 @@ def test_departed_worker_is_logged_and_pruned_only_after_recovery(make_world: Ma
     world.workers["w1"].start()
     gone = world.workers["w1"].id
     world.redis.client.zadd("oah:{g}:workers", {gone: 1})
-    forget = WorkerCleanup(world.store.owners, world.store.recovery, world.broker, RecordingTelemetry())
+    forget = WorkerCleanup(
+        world.store.owners, world.store.recovery, world.store.suspects, world.broker, RecordingTelemetry()
+    )
     assert world.broker.list_expired_workers() == [gone]
     assert forget() == 0
     world.kill("w1", known_dead=True)

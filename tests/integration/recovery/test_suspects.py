@@ -1,6 +1,7 @@
 """Test when recovered runs resume together, when they are kept apart, and which losses are not counted."""
 
 import json
+from datetime import timedelta
 from functools import partial
 
 import pytest
@@ -12,6 +13,7 @@ from oah.core.policy.recovery.lost_runs import Strategy
 from oah.ports.store.fleet.commands import CommandKind
 from tests.model.world import World
 from tests.support.harnesses.worlds import MakeWorld
+from tests.support.samples.breakers import worker_value
 
 RUNS = 4
 
@@ -169,9 +171,40 @@ def test_operator_releases_the_suspects_of_a_pool_and_a_workspace(world):
     release = partial(world.store.suspects.release_suspects, by="operator")
     assert [release("shop", None), release(None, "gpu"), release("default", "default")] == [0, 0, RUNS]
     world.lead(0, "review_suspects")
+    for expected in (RUNS, RUNS, 1):
+        assert start(world) == expected
+        world.kill("w1", known_dead=True)
+
+
+@pytest.mark.parametrize("max_attempts", [1, 3])
+def test_crash_after_a_release_quarantines_no_run(world, max_attempts):
+    runs = submit(world)
+    world.sql.execute(f"UPDATE runs SET recovery_max_attempts = {max_attempts}, recovery_attempts = {max_attempts - 1}")
+    world.sql.execute("""UPDATE runs SET recovery = '{"suspect": false}'""")
     assert start(world) == RUNS
     world.kill("w1", known_dead=True)
-    assert start(world) == 1
+    assert world.store.suspects.release_suspects(None, None, by="operator") == RUNS
+    world.lead(0, "review_suspects")
+    assert start(world) == RUNS
+    world.kill("w1", known_dead=True)
+    found = [world.store.runs.get_run(run, None) for run in runs]
+    counts = {(run.status, run.recovery["attempts"], run.recovery["total"]["recovery_attempts"]) for run in found}
+    assert counts == {(RunStatus.QUEUED, 1, max_attempts)}
+
+
+@pytest.mark.parametrize(("is_draining", "suspects"), [(False, 0), (True, RUNS)])
+def test_idle_worker_that_falls_silent_with_a_busy_one_shows_an_outage(world, is_draining, suspects):
+    submit(world)
+    for number in range(2):
+        start(world)
+        idle = worker_value(f"idle{number}")
+        world.broker.heartbeat(idle, ttl=timedelta(minutes=1))
+        if is_draining:
+            world.store.recovery.record_shutdown(idle.id)
+        world.kill("w1", known_dead=True)
+        world.broker.expire_reports([idle.id])
+        world.lead(0, "remove_departed_workers", "review_suspects")
+    assert count_suspects(world) == suspects
 
 
 def test_suspect_that_was_lost_again_is_not_cleared_by_an_older_verdict(world):

@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from oah.core.policy.recovery.suspects import Loss, LostRun, find_suspects, is_suspect
+from oah.core.policy.recovery.suspects import IdleLoss, Loss, LostRun, find_suspects, is_suspect
 from tests.support.samples.breakers import worker_value
 from tests.support.samples.run_values import at
 
@@ -124,3 +124,10 @@ def test_workers_leases_that_expire_within_a_quarter_of_a_lease_are_one_loss(sec
 )
 def test_recovered_run_is_a_suspect_unless_its_record_says_otherwise(losses, record, expected):
     assert is_suspect(losses, record) is expected
+
+
+@pytest.mark.parametrize(
+    ("worker", "second", "is_shared"), [("v.1", 107, True), ("v.1", 93, True), ("v.1", 108, False), ("w.2", 101, False)]
+)
+def test_loss_is_shared_with_another_idle_worker_at_the_same_time(worker, second, is_shared):
+    assert (not find_suspects([TWICE], (), LEASE, [IdleLoss(worker, at(second))])) is is_shared
