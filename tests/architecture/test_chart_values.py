@@ -267,3 +267,11 @@ def test_listen_address_applies_to_every_listener():
     servers = [str(container) for _, _, container in containers(documents) if "ports" in container]
     assert len(servers) == 5
     assert all("'::'" in server and "0.0.0.0" not in server for server in servers)
+
+
+def test_workers_have_a_disruption_budget_only_if_their_pool_asks():
+    def list_budgets(documents):
+        return [name.rpartition("worker")[2] for name in by_name(documents, "PodDisruptionBudget") if "worker" in name]
+
+    assert list_budgets(render(SECRET | {"pools": {"gpu": {"pdb": {"enabled": True}}}})) == ["-gpu"]
+    assert list_budgets(build(TREES / "base")) == []

@@ -10,5 +10,4 @@ worker:
   replicas: 1
   slots: 2
   persistence: {size: 1Gi}
-  pdb: {enabled: false}
   resources: {requests: {cpu: 200m, memory: 512Mi}, limits: {memory: 2Gi}}

@@ -236,7 +236,8 @@ worker:
     drainThen: wait # controller: action after drainSeconds (wait, requeue or fail)
     tokenSecret: oah-keda # keda: a Secret whose key `token` is an API key of scope `operate`
     metric: oah_pool_load # hpa: the external metric that your metrics adapter serves
-  pdb: {enabled: true, maxUnavailable: 1}
+  # The grace period already protects runs. A budget would keep a spot node's notice from all but one of its workers.
+  pdb: {enabled: false, maxUnavailable: 1}
   resources: {requests: {cpu: "1", memory: 1Gi}, limits: {memory: 8Gi}}
   topologySpread: true
   nodeSelector: {}

@@ -1,4 +1,4 @@
-# Limit node drains to one pod of each process at a time. Budgets do not apply to scaling.
+# Limit node drains to one pod of each server at a time. Workers have no budget, because their grace period protects runs.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: oah-api, labels: {app: oah}}
@@ -19,10 +19,3 @@ metadata: {name: oah-gateway, labels: {app: oah}}
 spec:
   maxUnavailable: 1
   selector: {matchLabels: {app: oah, process: gateway}}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: {name: oah-worker, labels: {app: oah}}
-spec:
-  maxUnavailable: 1
-  selector: {matchLabels: {app: oah, process: worker}}
