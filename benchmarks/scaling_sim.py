@@ -71,6 +71,13 @@ SCENES = {
             outages=((70, 85), (300, 330), (640, 700)),
             blind=((200, 260), (900, 960), (1_280, 1_320)),
         ),
+        Scenario(
+            name="nodes",
+            seconds=HOUR,
+            rules=replace(PODS, minimum=1),
+            sessions=lambda at: 12.0 if 900 <= at < 1_800 else 2.0,
+            dead_nodes=((300, 3_000), (1_200, 1_560)),
+        ),
     )
 }
 

@@ -7,6 +7,7 @@ draining pod once it is empty.
 from __future__ import annotations
 
 import heapq
+import math
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -17,6 +18,8 @@ from itertools import pairwise
 from oah.core.policy.scaling.sizing import History, Reason, Signals, SizingRules, decide
 
 HOLDS = {Reason.STEADY, Reason.WINDOW_HOLD, Reason.COOLDOWN_HOLD, Reason.BLIND_HOLD}
+LOST_AFTER = 60.0
+"""Seconds of silence after which the controller counts a pod as lost."""
 P95_OVER = 300.0
 """Window of the wait percentile, in seconds."""
 
@@ -29,7 +32,8 @@ class Scenario:
     per second, evenly spaced or Poisson with `random_gaps`.
 
     `away` lists (start, end) intervals without a leader, which reset the scaling history. `blind` lists intervals in
-    which the registry is empty and flagged unreliable.
+    which the registry is empty and flagged unreliable. In each interval of `dead_nodes`, the oldest working pod is
+    dead, and its runs start again. It keeps its place in the pool until the interval ends, as in a StatefulSet.
     """
 
     name: str
@@ -43,6 +47,7 @@ class Scenario:
     step: int = 1
     outages: Sequence[tuple[float, float]] = ()
     blind: Sequence[tuple[float, float]] = ()
+    dead_nodes: Sequence[tuple[float, float]] = ()
     random_gaps: bool = False
     seed: int = 1
 
@@ -52,6 +57,7 @@ class Pod:
     ready_at: float
     runs: int = 0
     draining: bool = False
+    died_at: float = -math.inf
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +120,7 @@ class Fleet:
         scene = self.scene
         for now in range(0, scene.seconds, scene.step):
             self._finish(now)
+            self._lose_nodes(now)
             self._submit(now)
             self._claim(now)
             if now % scene.tick == 0:
@@ -133,6 +140,19 @@ class Fleet:
         gone = [pod for pod in self._pods if pod.draining and pod.runs == 0]
         self.course.ended_with += [pod.runs for pod in gone]
         self._pods = [pod for pod in self._pods if not (pod.draining and pod.runs == 0)]
+
+    def _lose_nodes(self, now: float) -> None:
+        for end in (end for begin, end in self.scene.dead_nodes if begin == now):
+            pod = next(each for each in self._pods if self._open(each, now))
+            self._queue.extendleft([now] * pod.runs)
+            self._ends = [each for each in self._ends if each[2] is not pod]
+            heapq.heapify(self._ends)
+            pod.runs = 0
+            pod.died_at = now
+            pod.ready_at = end + self.scene.start_seconds
+
+    def _count_lost(self, now: float) -> int:
+        return sum(pod.ready_at > now and 0 <= pod.died_at <= now - LOST_AFTER for pod in self._stays())
 
     def _submit(self, now: float) -> None:
         scene = self.scene
@@ -177,12 +197,14 @@ class Fleet:
         while self._lately and self._lately[0][0] < now - P95_OVER:
             self._lately.popleft()
         seen = not _within(now, self.scene.blind)
+        lost = self._count_lost(now)
         return Signals(
             ready=len(self._queue),
             running=self.running,
             slots=len(live) * slots if seen else 0,
             idle_slots=sum(slots - pod.runs for pod in live) if seen else 0,
-            starting=sum(pod.ready_at > now for pod in self._pods) if seen else len(self._pods),
+            starting=(sum(pod.ready_at > now for pod in self._pods) if seen else len(self._pods)) - lost,
+            lost=lost,
             oldest_wait=timedelta(seconds=now - self._queue[0] if self._queue else 0),
             wait_p95=timedelta(seconds=_p95([wait for _, wait in self._lately])) if self._lately else None,
             sure=seen,
@@ -200,9 +222,9 @@ class Fleet:
         if decision.desired > current:
             self._grow(decision.desired - current, now)
         else:
-            for pod in sorted(self._stays(), key=lambda pod: (pod.ready_at <= now, pod.runs))[
-                : current - decision.desired
-            ]:
+            # A dead pod goes last, like the lowest ordinal of a StatefulSet.
+            order = sorted(self._stays(), key=lambda pod: (pod.died_at >= 0, pod.ready_at <= now, pod.runs))
+            for pod in order[: current - decision.desired]:
                 pod.draining = True
 
     def _grow(self, more: int, now: float) -> None:

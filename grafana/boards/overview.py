@@ -27,6 +27,7 @@ _PROBLEM_TEXTS = {
     "failing_pool": "A pool's runs keep failing",
     "quarantine": "Runs are in quarantine",
     "flood": "One workspace floods the queue",
+    "lost_pod": "A pod takes no runs",
     "no_workers": "Runs have no worker",
     "worker_pressure": "A worker is short of a resource",
     "stalled_session": "A session is stalled",

@@ -144,3 +144,11 @@ def test_the_plot_shows_all_three_lines() -> None:
     drawn = plot(course, "step")
     assert all(f">{name}</text>" in drawn for name in ("load", "desired", "actual"))
     assert drawn.count("<path") == 3
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_dead_pods_get_substitutes_and_the_pool_shrinks_beside_them(seed: int) -> None:
+    _, course = simulate("nodes", seed)
+    assert max(course.waits) < 180
+    assert {sample.actual for sample in course.samples if 2_600 <= sample.at < 3_000} == {4}
+    assert course.samples[-1].desired == 4

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from oah.cli.display.output import format_age
 from oah.cli.doctor.findings import Finding, fail, ok, warn
-from oah.core.policy.scaling import pod_start
+from oah.core.policy.scaling import lost_pods, pod_start
 
 if TYPE_CHECKING:
     from oah.core import documents
@@ -26,13 +26,14 @@ def check_scaling(
 ) -> Iterator[Finding]:
     """Check each pool's latest scaling decision. `decisions` must be ordered newest first."""
     ready = {pool["pool"]: int(pool.get("ready") or 0) for pool in pools}
+    now = now or datetime.now(UTC)
     last: dict[str, documents.ScaleDecision] = {}
     for each in decisions:
         last.setdefault(str(each["pool"]), each)
     found = [
         finding
         for pool, decision in sorted(last.items())
-        for finding in _check_pool(pool, decision, ready.get(pool, 0), now or datetime.now(UTC))
+        for finding in (*_check_losses(pool, decision, now), *_check_pool(pool, decision, ready.get(pool, 0), now))
     ]
     yield from found or [ok("scaling", f"{len(last)} pool(s) checked")]
 
@@ -63,6 +64,12 @@ def is_scaled_to_zero(decisions: Sequence[documents.ScaleDecision]) -> bool:
     """Return whether the autoscaler has removed every worker of its pools. `decisions` must be ordered newest first."""
     last = {each["pool"]: each for each in reversed(decisions)}.values()
     return bool(last) and all(each.get("outcome") == "scaled" and each.get("desired") == 0 for each in last)
+
+
+def _check_losses(pool: str, decision: documents.ScaleDecision, now: datetime) -> Iterator[Finding]:
+    if losses := lost_pods.read_detail(decision.get("detail") or {}, now):
+        names = ", ".join(each.name for each in losses.pods)
+        yield warn("scaling", f"pool {pool} is scaled without the pods that take no runs: {names}", _HINT)
 
 
 def _check_pool(pool: str, decision: documents.ScaleDecision, ready: int, now: datetime) -> Iterator[Finding]:

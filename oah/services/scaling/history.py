@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
-from oah.core.policy.scaling import pod_start
+from oah.core.model.scaling.pods import Losses
+from oah.core.policy.scaling import lost_pods, pod_start
 from oah.core.policy.scaling.sizing import Decision, History, Reason, Signals, SizingRules
 from oah.errors import OahError
 from oah.ports.clock import Ids
@@ -119,6 +120,7 @@ class ScalingRecorder:
         self._size = 0
         self._may_show_failure = True
         self._may_show_start = True
+        self._may_show_losses = True
 
     def clear(self) -> None:
         """Remove the gauges after losing leadership."""
@@ -204,6 +206,18 @@ class ScalingRecorder:
         elif last is not None and (detail := pod_start.write_detail(last.detail, workers)) != last.detail:
             self._store.update_decision(last, outcome=last.outcome, detail=detail, going=last.going, by=self._holder)
         self._may_show_start = workers is not None
+
+    def record_losses(self, losses: Losses | None, read_time: Callable[[], datetime]) -> None:
+        """Make the last decision name the pool's lost pods."""
+        if losses is None and not self._may_show_losses:
+            return
+        last = next(iter(self._store.list_scale_decisions(DecisionFilter(pool=self._pool, limit=1)).items), None)
+        if last is None and losses is not None:
+            row = self.build_decision(self._size, self._size, Reason.STEADY, ScaleOutcome.SCALED)
+            last = self._store.add_decision(row)
+        if last is not None and (detail := lost_pods.write_detail(last.detail, losses, read_time())) != last.detail:
+            self._store.update_decision(last, outcome=last.outcome, detail=detail, going=last.going, by=self._holder)
+        self._may_show_losses = losses is not None
 
     def record_failure(self, error: OahError) -> None:
         """Count a target failure. Log and store it only if it differs from the ongoing failure."""

@@ -39,3 +39,15 @@ def unscheduled(message="0/3 nodes are available: 3 Insufficient cpu."):
 
 def evicted(message):
     return status("Failed", terminated("Error", 137), reason="Evicted", message=message)
+
+
+def _with_readiness(worker, is_ready, since):
+    condition = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": since}
+    return status("Running", worker, conditions=[condition])
+
+
+READY = _with_readiness(running() | {"ready": True}, True, LATER)
+NODE_SILENT = _with_readiness(running() | {"ready": True}, False, LATER)
+UNREADY = _with_readiness(running(), False, LATER)
+NEVER_READY = _with_readiness(running(), False, EARLIER)
+VOLUME_ELSEWHERE = unscheduled("0/3 nodes are available: 2 node(s) didn't match PersistentVolume's node affinity.")

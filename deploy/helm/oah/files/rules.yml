@@ -516,6 +516,14 @@ groups:
           summary: "Session {{ $labels.culprit }} is in a chain of agents that keep waking each other"
           runbook_url: docs/how-to/runbooks.md#oahwakechain
           dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+      - alert: OahPodLost
+        expr: oah:problems{kind="lost_pod", cause!="leaving"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Pod {{ $labels.culprit }} of pool {{ $labels.pool }} takes no runs; oah doctor has the cure"
+          runbook_url: docs/how-to/runbooks.md#oahpodlost
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahScheduleStalled
         expr: oah:problems{kind="stalled_schedule"}
         for: 15m

@@ -47,6 +47,11 @@ def adapt_scaling(
         maximum = max(maximum, min(counts[WorkerUse.UNSAVED] + 1, 2 * rules.maximum))
     # Wait times are left out, because they mostly measure the start of a pod.
     demand = sizing.Signals(
-        ready=signals.ready, running=taken, blocked=spares, starting=signals.starting, sure=signals.sure
+        ready=signals.ready,
+        running=taken,
+        blocked=spares,
+        starting=signals.starting,
+        lost=signals.lost,
+        sure=signals.sure,
     )
     return demand, replace(rules, maximum=maximum, memory=timedelta(0))  # The spares are its only headroom.

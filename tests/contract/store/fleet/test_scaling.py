@@ -5,9 +5,11 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from oah.core.model.fleet.drain import DrainOptions
-from oah.core.model.ids import WorkerId
+from oah.core.model.ids import WorkerId, WorkspaceId
+from oah.core.model.scaling.pods import Losses, LostPod, Obstacle
 from oah.core.model.scaling.scale_down import PendingRemoval
 from oah.core.policy.maintenance.retention import RetentionKind
+from oah.core.policy.scaling import lost_pods
 from oah.errors import Conflict, InvalidRequest
 from oah.ports.store.access.audit import AuditFilter
 from oah.ports.store.fleet.commands import CommandKind
@@ -132,3 +134,13 @@ def test_only_finished_decisions_are_pruned(store_driver: StoreDriver) -> None:
     assert store.retention.prune(RetentionKind.SCALE_DECISIONS, timedelta(days=1), after=None, limit=10).count == 0
     gone = store.retention.prune(RetentionKind.SCALE_DECISIONS, timedelta(0), after=None, limit=10)
     assert (gone.count, ids(store_driver)) == (1, [kept.id])
+
+
+def test_lost_pods_come_from_each_pools_last_decision(store_driver: StoreDriver) -> None:
+    store = store_driver.store
+    losses = Losses((LostPod("w-0", "a", "", Obstacle.NODE_SILENT),), "oah", fill_maximum=False)
+    detail = lost_pods.write_detail({}, losses, datetime.fromtimestamp(store.now(), UTC))
+    for number, (pool, is_lost) in enumerate([("a", False), ("a", True), ("b", True), ("b", False), ("c", True)]):
+        store.scaling.add_decision(new(number, ScaleOutcome.SCALED, pool=pool, detail=detail if is_lost else {}))
+    assert store.problems.read_facts(None).losses == {"a": losses, "c": losses}
+    assert store.problems.read_facts(WorkspaceId("default")).losses == {}

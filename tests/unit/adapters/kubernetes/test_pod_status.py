@@ -6,8 +6,13 @@ from oah.adapters.kubernetes import pod_status
 from oah.core.model.scaling.pods import Restart, StartStage
 from tests.support.samples.pod_statuses import (
     EARLIER,
+    NEVER_READY,
     NODE_PRESSURE,
+    NODE_SILENT,
     OVER_DISK,
+    READY,
+    UNREADY,
+    VOLUME_ELSEWHERE,
     evicted,
     running,
     status,
@@ -98,3 +103,23 @@ def test_restart_has_its_cause():
 def test_pools_own_annotation_for_node_autoscalers_stands(name):
     assert pod_status.read_pod(pod(status("Running"))).may_be_moved
     assert not pod_status.read_pod(pod(status("Running"), annotations={name: "false"})).may_be_moved
+
+
+@pytest.mark.parametrize(
+    ("state", "claim", "obstacle"),
+    [
+        (READY, "data-p", "worker_silent"),
+        (UNREADY, "data-p", "worker_silent"),
+        (NODE_SILENT, "data-p", "node_silent"),
+        (NEVER_READY, "data-p", None),
+        (VOLUME_ELSEWHERE, "data-p", "volume_elsewhere"),
+        (VOLUME_ELSEWHERE, "shared", "not_started"),
+        (unscheduled(), "data-p", "not_started"),
+        (status("Pending", waiting("ContainerCreating")), "data-p", "not_started"),
+        (status("Pending", waiting("ErrImagePull")), "data-p", None),
+        (status("Running", running(started=False)), "data-p", None),
+    ],
+)
+def test_status_explains_a_workers_silence(state, claim, obstacle):
+    spec = {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": claim}}]}
+    assert pod_status.read_place(pod(state) | {"spec": spec}).obstacle == obstacle

@@ -22,6 +22,7 @@ const QUEUED = "runs?status=queued";
 const PROBLEM_PAGES = {
   broken_worker: "fleet",
   worker_pressure: "fleet",
+  lost_pod: "fleet",
   no_workers: "fleet",
   failing_pool: "runs?status=failed,timed_out",
   silent_runs: "runs?status=running",

@@ -342,3 +342,22 @@ def test_wait_target_adds_no_unit_that_would_be_idle() -> None:
     seen = Signals(ready=8, running=40, slots=40, oldest_wait=9 * SECOND, wait_p95=9 * SECOND)
     limits = replace(CALM, slots_per_unit=4, target_wait=SECOND)
     assert make_decision(seen, limits, current=10).pressures["wait"] == 12
+
+
+@pytest.mark.parametrize(
+    ("minimum", "ready", "lost", "current", "desired"),
+    [
+        (1, 0, 1, 1, 2),
+        (1, 0, 1, 2, 2),
+        (1, 0, 1, 4, 2),
+        (0, 0, 1, 1, 0),
+        (0, 1, 1, 1, 2),
+        (1, 2, 2, 2, 4),
+        (1, 9, 1, 2, 4),
+        (1, 1, 4, 4, 4),
+        (1, 1, 5, 5, 4),
+    ],
+)
+def test_lost_units_come_on_top_within_the_maximum(minimum, ready, lost, current, desired):
+    limits = SizingRules(minimum=minimum, maximum=4, down_window=1)
+    assert decide(Signals(ready=ready, lost=lost), limits, current=current, history=History(), now=0).desired == desired

@@ -1,0 +1,61 @@
+"""Which pods need a substitute, and how long their record holds."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from oah.core.model.scaling.pods import Losses, LostPod, Obstacle, PodPlace
+from oah.core.policy.scaling.lost_pods import find_lost, read_detail, write_detail
+from oah.core.policy.scaling.scale_down import Member
+
+MINUTE = timedelta(minutes=1)
+NOW = datetime(2026, 1, 1, tzinfo=UTC)
+LOSSES = Losses((LostPod("a", "node", "data-a", Obstacle.TERMINATING),), "oah", fill_maximum=False)
+
+
+def find(obstacles, *, seconds=60, **facts):
+    members = [Member(name=name, silent=timedelta(seconds=seconds)) for name in obstacles]
+    places = {name: PodPlace(name, "node", "", each and Obstacle(each)) for name, each in obstacles.items()}
+    facts = {"earlier": {}, "have_worked": (), "is_reliable": True} | facts
+    return {each.name: each.cause for each in find_lost(members, places, patience=MINUTE, **facts)}
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "facts", "cause"),
+    [
+        ("terminating", {}, "terminating"),
+        ("terminating", {"seconds": 59}, None),
+        ("node_silent", {"is_reliable": False}, "node_silent"),
+        ("worker_silent", {}, "worker_silent"),
+        ("worker_silent", {"is_reliable": False}, None),
+        ("worker_silent", {"is_reliable": False, "earlier": {"a": Obstacle.WORKER_SILENT}}, "worker_silent"),
+        ("volume_elsewhere", {}, "volume_elsewhere"),
+        ("not_started", {}, None),
+        ("not_started", {"have_worked": {"a"}}, "not_started"),
+        ("not_started", {"seconds": 0, "earlier": {"a": Obstacle.LEAVING}}, "leaving"),
+        ("not_started", {"earlier": {"a": Obstacle.LEAVING}}, "not_started"),
+        ("not_started", {"earlier": {"a": Obstacle.BESIDE_SILENT}}, None),
+        (None, {"have_worked": {"a"}, "earlier": {"a": Obstacle.LEAVING}}, None),
+    ],
+)
+def test_silent_pod_is_lost_if_a_new_one_would_not_share_its_cause(obstacle, facts, cause):
+    assert find({"a": obstacle}, **facts).get("a") == cause
+
+
+@pytest.mark.parametrize(("obstacle", "count"), [("worker_silent", 2), ("terminating", 1)])
+def test_only_one_new_pod_on_a_cut_off_node_is_lost(obstacle, count):
+    assert len(find({"a": obstacle, "b": None, "c": None})) == count
+
+
+@pytest.mark.parametrize(
+    ("minutes", "is_rewritten", "read"), [(0.9, False, LOSSES), (1, True, LOSSES), (3, True, None)]
+)
+def test_record_is_refreshed_and_expires(minutes, is_rewritten, read):
+    detail, later = write_detail({"size": 2}, LOSSES, NOW), NOW + minutes * MINUTE
+    assert (write_detail(detail, LOSSES, later) != detail, read_detail(detail, later)) == (is_rewritten, read)
+    assert write_detail(detail, None, later) == {"size": 2}
+
+
+@pytest.mark.parametrize("stored", [None, [], {"pods": [{"name": "a"}]}])
+def test_unreadable_record_names_no_pod(stored):
+    assert read_detail({"lost": stored}, NOW) is None
