@@ -24,6 +24,7 @@ class RunningPod:
         (self.container,) = sandbox.spec["containers"]
         self.log = sandbox.directory / "log"
         self.reported = None
+        self.is_deleted = False
         self._pending = [*sandbox.spec.get("initContainers", ()), self.container]
         self._kill_at = None
         self._start_next()
@@ -117,15 +118,23 @@ class Kubelet:
 
     def _run(self):
         while not self._stop.wait(1):
-            for document in self._plane.get(self._path)["items"]:
-                self._sync(document)
+            self._tick()
+
+    def _tick(self):
+        for document in self._plane.get(self._path)["items"]:
+            self._sync(document)
+
+    def _admit(self, document):
+        """Bind a pod to this node, and return whether it can start."""
+        name, uid = document["metadata"]["name"], document["metadata"]["uid"]
+        binding = {"metadata": {"name": name, "uid": uid}, "target": {"kind": "Node", "name": "node"}}
+        return self._plane.http.post(f"{self._path}/{name}/binding", json=binding).is_success
 
     def _sync(self, document):
         metadata, http = document["metadata"], self._plane.http
         name, uid = metadata["name"], metadata["uid"]
         if uid not in self._pods:
-            binding = {"metadata": {"name": name, "uid": uid}, "target": {"kind": "Node", "name": "node"}}
-            if not http.post(f"{self._path}/{name}/binding", json=binding).is_success:
+            if not self._admit(document):
                 return
             sandbox = PodSandbox(
                 self._plane,
@@ -143,6 +152,7 @@ class Kubelet:
         elif phase == "Running":
             pod.terminate(metadata["deletionGracePeriodSeconds"])
         else:
+            pod.is_deleted = True
             http.request(
                 "DELETE", f"{self._path}/{name}", json={"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}
             )
@@ -154,8 +164,11 @@ class Kubelet:
             return
         if ready and name.startswith("oah-api"):
             self._hosts.write_text(f"127.0.0.1 localhost oah-gateway\n{pod.sandbox.address} oah-api\n")
-        condition = {"type": "Ready", "status": str(ready), "lastTransitionTime": datetime.now(UTC).isoformat()}
-        status = {"phase": phase, "podIP": pod.sandbox.address, "conditions": [condition]}
+        status = self._build_status(pod, phase, ready)
         headers = {"Content-Type": "application/merge-patch+json"}
         if self._plane.http.patch(f"{self._path}/{name}/status", json={"status": status}, headers=headers).is_success:
             pod.reported = (phase, ready)
+
+    def _build_status(self, pod, phase, ready):
+        condition = {"type": "Ready", "status": str(ready), "lastTransitionTime": datetime.now(UTC).isoformat()}
+        return {"phase": phase, "podIP": pod.sandbox.address, "conditions": [condition]}

@@ -66,6 +66,8 @@ MOVED = (
     "system/agents/test_laptop_console.py::*",
     # Kubernetes keeps the guide.
     "system/test_cluster.py::*",
+    # A cluster of several nodes keeps a dead node.
+    "system/test_cluster_nodes.py::*",
     # The bus keeps its faults on NATS, and the contract of both transports.
     "system/test_bus_operations.py::*",
     "system/test_bus_chaos.py::*[redis-*",
@@ -275,6 +277,7 @@ KEPT = (
     "system/agents/test_run_endings.py::*[codex-direct:goal]",
     "system/agents/test_providers.py::test_bound_key_*[claude-code-direct-bedrock]",
     "system/test_cluster.py::test_guide_*",
+    "system/test_cluster_nodes.py::test_dead_node_*",
 )
 """Exceptions to `MOVED`."""
 POSTGRES_REPEATS = tuple(
