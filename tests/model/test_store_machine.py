@@ -85,6 +85,9 @@ class ModelRun:
     token: str | None = None
     order: OrderMode = OrderMode.STRICT
     failures: int = 0
+    has_begun: bool = False
+    """Whether the run has started since its submit or its manual requeue."""
+    interrupted: bool = False
 
 
 @dataclass
@@ -215,6 +218,11 @@ class StoreMachine(RuleBasedStateMachine):
         if active is not None:
             active.cancelled = True
             active.voided = active.voided or on_busy is OnBusy.ROLLBACK
+        for run in (each for each in session.runs if each.has_begun and not each.status.terminal):
+            run.interrupted = True
+            if run.status is RunStatus.QUEUED:
+                run.status, run.voided = RunStatus.CANCELLED, on_busy is OnBusy.ROLLBACK
+                session.backoff = None if session.backoff == run.id else session.backoff
         made = ModelRun(answer.run.id, name, run_class, -session.fronts)
         session.fronts += 1
         assert answer.run.position == made.place
@@ -228,6 +236,9 @@ class StoreMachine(RuleBasedStateMachine):
         token = session.owner if own and session.owner else None
         claim = self.store_driver.claim(name, token, suspect=not no_place)
         reply = self.store_driver.try_start(claim)[0]
+        if isinstance(reply, StartedRun):
+            assert not self.by_id[reply.run.id].interrupted, "an interrupted run has started again"
+            self.by_id[reply.run.id].has_begun = True
         first = session.eligible[0] if session.eligible else None
         if session.active or (session.owner and session.owner != claim.token):
             assert isinstance(reply, AlreadyActive)
@@ -332,6 +343,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.store_driver.store.requeues.requeue(RunId(run_id), None, by="model")
         run.status, run.deferred, run.cancelled, run.voided = RunStatus.QUEUED, False, False, False
         run.recoveries, run.failures, run.reason = 0, 0, StartReason.REQUEUED
+        run.has_begun = run.interrupted = False
         self.model[run.session].backoff = None
         run.place = self.model[run.session].next_place()
 
@@ -420,3 +432,17 @@ def test_any_order_of_steps_keeps_the_invariants(sqlite_template: Path, examples
         suppress_health_check=list(HealthCheck),
     )
     run_state_machine_as_test(StoreMachine, settings=chosen)
+
+
+def test_run_that_was_interrupted_between_attempts_does_not_start_again(sqlite_template: Path) -> None:
+    StoreMachine.template = sqlite_template
+    machine = StoreMachine()
+    machine.open([RunClass.INTERACTIVE])
+    machine.start("s1", no_place=False, own=False)
+    machine.release(machine.fences[-1])
+    machine.interrupt("s1", RunClass.INTERACTIVE, OnBusy.INTERRUPT)
+    machine.start("s1", no_place=False, own=False)
+    machine.settle(machine.fences[-1], keep=False, status=RunStatus.COMPLETED)
+    machine.start("s1", no_place=False, own=False)
+    assert len(machine.fences) == 2
+    machine.teardown()

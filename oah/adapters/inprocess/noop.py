@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 
 from oah.core.dialogue.marker import find_input_error
+from oah.core.model.runs.steering import LoggedInputs
 from oah.errors import Conflict, NotFound
 from oah.ports.agent import (
     MAX_RESULT_BYTES,
@@ -70,6 +71,9 @@ class NoopAgent:
 
     def is_question_untouched(self) -> bool:
         return True
+
+    def read_inputs(self) -> LoggedInputs | None:
+        return None
 
     def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
         """Report steering as unsupported, since turns finish immediately."""

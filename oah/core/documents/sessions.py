@@ -91,7 +91,7 @@ class Session(SessionOptions):
     first_prompt: Annotated[str | None, "The first 200 characters of the oldest run's input."]
     activity: Annotated[Literal["working", "waiting", "queued", "idle"], "What the session is doing."]
     active_run_id: Annotated[str | None, "The run that is working or waiting."]
-    last_run: Annotated[LastRun | None, "The run that was submitted last."]
+    last_run: Annotated[LastRun | None, "The run that executes last, apart from delayed ones."]
     checkout: Annotated[Checkout | None, "Null until a worker has checked out the repository."]
     file_warnings: Annotated[list[FileWarning], "Warnings of the latest run, and the latest loss of files."]
     home: Annotated[Home | None, "Location of the agent's session files."]

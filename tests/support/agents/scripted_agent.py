@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 from collections import deque
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 import httpx
@@ -12,6 +12,7 @@ import httpx
 from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.model.runs.result_source import ResultSource
+from oah.core.model.runs.steering import LoggedInputs
 from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 from oah.core.model.storage.checkpoint import OpenTurn, TurnProgress
 from oah.ports.agent import AgentKind, AgentSpec, ResumeInfo, TurnControl, TurnRequest, TurnResult, TurnStatus
@@ -91,6 +92,10 @@ class Turn:
         if self.spec.holds_calls:
             eventually(self.control.store_steps, description="the stored step")
 
+    def read_steering(self):
+        """Let the model have the texts that the program has accepted so far."""
+        self.program.log_steering()
+
     def call_model(self):
         """Send a request through the worker's proxy, and return its status."""
         headers = {"x-api-key": self.env["ANTHROPIC_API_KEY"]}
@@ -115,6 +120,7 @@ class Script:
         self.turns = []
         self.held = deque()
         self.failed_assertions = []
+        self.keeps_transcripts = False
 
     def will(self, *actions):
         self.actions.extend(actions)
@@ -202,6 +208,7 @@ class Agent(Program):
         self.steered = []
         self._has_exited = False
         self._record = Path(spec.home, "conversation.json")
+        self._transcript = Path(spec.home, "inputs.json")
         self.resume_info = ResumeInfo(reason=spec.fresh_because or "first", session_ref=spec.agent_id, resumable=True)
         if spec.session_ref and self._record.exists() and not spec.fresh_because:
             turn = json.loads(self._record.read_text() or "null")
@@ -223,6 +230,7 @@ class Agent(Program):
         if self.script.refusals:
             return self.script.refusals.popleft()
         self._record.write_text(json.dumps([request.turn, request.attempt]) if request.turn else "")
+        self._log(request, request.input)
         request.delivered(InjectionOutcome.CONFIRMED)
         request.progressed(TurnProgress(answered=not request.continues))
         return self._perform(self.receive(request, control))
@@ -255,3 +263,19 @@ class Agent(Program):
     def steer(self, text, timeout, *, is_answer=False):
         self.steered.append(text)
         return InputDelivery.DELIVERED
+
+    def log_steering(self):
+        logged = self.read_inputs()
+        self._transcript.write_text(json.dumps(asdict(replace(logged, latest=[*logged.latest, *self.steered]))))
+
+    def read_inputs(self):
+        is_kept = self.script.keeps_transcripts and self._transcript.exists()
+        return LoggedInputs(**json.loads(self._transcript.read_text())) if is_kept else LoggedInputs()
+
+    def _log(self, request, text):
+        if not self.script.keeps_transcripts:
+            return
+        logged = self.read_inputs()
+        if not (request.continues or request.follows_up):
+            logged = LoggedInputs(run_id=request.run_id, earlier=[*logged.earlier, *logged.latest])
+        self._transcript.write_text(json.dumps(asdict(replace(logged, latest=[*logged.latest, text]))))

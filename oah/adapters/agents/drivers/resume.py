@@ -89,10 +89,11 @@ class Conversation:
             return self._start_fresh(reason, before=self._spec.session_ref)
         return self._select(rules, records)
 
-    def save_checkpoint(self, run_id: str) -> None:
+    def save_checkpoint(self, run_id: str, turn: str = "") -> None:
         """Record the conversation's state before a turn, so that the next `begin` can remove that turn."""
         if self._checkpoint is not None:
-            self._checkpoint.save(run_id, self.opening.session_ref, first=not self.is_resuming and not self._turns)
+            is_first = not self.is_resuming and not self._turns
+            self._checkpoint.save(run_id, self.opening.session_ref, first=is_first, turn=turn)
 
     def has_checkpoint_for(self, request: TurnRequest) -> bool:
         return self._checkpoint is not None and self._checkpoint.covers(request)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
+from contextlib import suppress
 from dataclasses import replace
 from enum import Enum, auto
 from pathlib import PurePath
@@ -21,6 +22,7 @@ from oah.core.dialogue.transcripts.relocation import relocate_records
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
 from oah.core.dialogue.turn_log import TurnLog
+from oah.core.model.runs.steering import LoggedInputs
 from oah.core.model.storage.checkpoint import OpenTurn
 from oah.core.model.storage.home import MOVES_FILE
 from oah.files.confined import ConfinedFile
@@ -57,9 +59,17 @@ class Checkpoint:
         self._patterns = [each for each in patterns if each and not each.startswith(("{scratch}", "{stdout}"))]
 
     def save(self, run_id: str, ref: str | None, *, first: bool, turn: str = "") -> None:
-        """Record the transcript's size before a turn. `first` means that the conversation is still empty."""
+        """Record the transcript's size before a turn. `first` means that the conversation is still empty.
+
+        If the turn repeats the saved one's input, the size before the first attempt is kept for a rollback.
+        """
         files = {file.name: [size, _digest(file, size)] for file, size in self._transcripts(ref).items()}
-        self._write({"run": run_id, "first": first, "files": files, "turn": turn})
+        saved = {"run": run_id, "first": first, "files": files, "turn": turn, "input": turn.rpartition("/")[0]}
+        with suppress(*_UNREADABLE):
+            earlier = _read_saved(self._file)
+            if saved["input"] and earlier["input"] == saved["input"] and not first:
+                saved["origin"] = earlier.get("origin") or {"first": earlier["first"], "files": earlier["files"]}
+        self._write(saved)
         self._kept_run = None
 
     def continue_turn(self) -> None:
@@ -111,12 +121,14 @@ class Checkpoint:
 
     def _read(self) -> tuple[dict[str, Any], dict[ConfinedFile, tuple[int, Any]]]:
         """Return the saved checkpoint, and each transcript's size and digest in it. Raises one of `_UNREADABLE`."""
-        with self._file.open() as file:
-            saved = parse_transcript_line(file.read(MAX_READ_BYTES))
+        saved = _read_saved(self._file)
+        return saved, self._find_marks(saved)
+
+    def _find_marks(self, saved: dict[str, Any]) -> dict[ConfinedFile, tuple[int, Any]]:
         marks = {name: (max(int(size), 0), digest) for name, (size, digest) in saved["files"].items()}
         moved = {PurePath(name).name: mark for name, mark in marks.items() if str(self._spec.session_ref) in name}
         transcripts = self._transcripts(self._spec.session_ref)
-        return saved, {file: marks.get(file.name) or moved.get(file.path.name, (0, "")) for file in transcripts}
+        return {file: marks.get(file.name) or moved.get(file.path.name, (0, "")) for file in transcripts}
 
     def _follow_moves(self) -> None:
         """Give the transcripts the session's new paths after a fork or a move, and keep the checkpoint valid."""
@@ -151,6 +163,9 @@ class Checkpoint:
         unanswered = repeated and (saved.get("answered") is False or self._is_unanswered(files))
         if not (unanswered if repeated else self._spec.is_voided(run_id)):
             return Rewind.UNCHANGED
+        with suppress(*_UNREADABLE):
+            if not repeated and _truncate(self._find_marks(saved["origin"])):
+                return Rewind.START_OVER if saved["origin"]["first"] else Rewind.TRUNCATED
         if not _truncate(files):
             return Rewind.UNCHANGED if repeated else Rewind.START_OVER
         self._kept_run = None
@@ -175,6 +190,33 @@ class Checkpoint:
                 for signal in self._signals.extract(record):
                     log.apply(signal)
         return log.started and not log.reply and not log.used_tools
+
+
+def read_logged_inputs(files: SessionFiles, rules: SignalRules, ref: str) -> LoggedInputs:
+    """Return the inputs in a conversation's transcript, divided at the start of its latest turn."""
+    try:
+        saved = _read_saved(files.home.file(_FILE))
+        run_id = str(saved["run"])
+        starts = {PurePath(name).name: max(int(size), 0) for name, (size, _) in saved["files"].items()}
+    except _UNREADABLE:
+        run_id, starts = "", {}
+    wanted = [rule for rule in rules.rules if rule.event in ("prompt", "steering")]
+
+    def read(file: ConfinedFile, start: int, limit: int) -> list[str]:
+        records = FileTail(file, start).read(limit)
+        return [text for record in records for rule in wanted for each in rule.apply(record) if (text := each.text())]
+
+    earlier, latest = [], []
+    for file in LogFiles(files, rules.root).find(rules.files, ref):
+        start = starts.get(file.path.name, 0)
+        earlier += read(file, max(start - MAX_READ_BYTES, 0), min(start, MAX_READ_BYTES))
+        latest += read(file, start, MAX_READ_BYTES)
+    return LoggedInputs(run_id=run_id, latest=latest, earlier=earlier)
+
+
+def _read_saved(file: ConfinedFile) -> Any:
+    with file.open() as opened:
+        return parse_transcript_line(opened.read(MAX_READ_BYTES))
 
 
 def _relocate(file: ConfinedFile, history: list[dict[str, str]], mark: tuple[int, Any]) -> tuple[int, Any]:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import delete, exists, or_, select, update
+from sqlalchemy import delete, exists, func, or_, select, update
 
 from oah.adapters.sql.columns import MICROSECOND, age_us, now
 from oah.adapters.sql.db.text import sanitize_json
@@ -17,6 +17,7 @@ from oah.adapters.sql.git_repositories import read_last_session_diff
 from oah.adapters.sql.messaging.relations import find_session
 from oah.adapters.sql.messaging.wakes import ACTIVE
 from oah.adapters.sql.runs.child_limits import require_active_parent
+from oah.adapters.sql.runs.current_work import select_last_run
 from oah.adapters.sql.runs.runs import find_fenced_run, load_runs, require_run
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.schema.delegation import CLOSES_WITH_LEAD, delegations, reported_runs
@@ -78,8 +79,9 @@ class DelegationRepository(Repository):
         children = []
         with self._database.read() as connection:
             for row in connection.execute(statement).all():
-                own = select(runs.c.id).where(runs.c.session_id == row.session_id)
-                current = connection.scalar(own.order_by(runs.c.status.not_in(ACTIVE), runs.c.position.desc()).limit(1))
+                active = select(runs.c.id).where(runs.c.session_id == row.session_id, runs.c.status.in_(ACTIVE))
+                shown = func.coalesce(active.scalar_subquery(), select_last_run())
+                current = connection.scalar(select(shown).where(sessions.c.id == row.session_id))
                 if (session := find_session(connection, row.session_id)) is not None:
                     applied, _, base = (row.applied or "").partition(" ")
                     child = Child(

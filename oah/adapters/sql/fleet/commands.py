@@ -14,6 +14,7 @@ from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.agent_enqueue import record_steer_result
 from oah.adapters.sql.runs import owed_hooks
+from oah.adapters.sql.runs.steering import withdraw_steering
 from oah.adapters.sql.schema.runs import runs, session_owners, worker_commands
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkerId
@@ -111,6 +112,9 @@ class CommandRepository(Repository):
         if row is None:
             raise NotFound(f"run command {command_id} not found")
         with self._transaction([row.session_id]) as transaction:
+            is_unsent = delivery in (InputDelivery.MISSED, InputDelivery.UNSUPPORTED) and row.answered_at is None
+            if is_unsent and not withdraw_steering(transaction, row.request_id, row.run_id, row.attempt):
+                delivery = InputDelivery.UNVERIFIED
             answered = (
                 update(worker_commands)
                 .where(worker_commands.c.id == command_id, worker_commands.c.answered_at.is_(None))
@@ -149,9 +153,8 @@ class CommandRepository(Repository):
 def _select_run_commands() -> Select[Any]:
     c = worker_commands.c
     message_id = c.data["message_id"].as_string().label("message_id")
-    return select(c.id, c.given_by, c.run_id, c.attempt, c.request_id, message_id, runs.c.session_id).join(
-        runs, runs.c.id == c.run_id
-    )
+    columns = (c.id, c.given_by, c.run_id, c.attempt, c.request_id, c.answered_at, message_id, runs.c.session_id)
+    return select(*columns).join(runs, runs.c.id == c.run_id)
 
 
 @row_decoder

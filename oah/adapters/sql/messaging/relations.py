@@ -15,7 +15,7 @@ from sqlalchemy import ColumnElement, Connection, Select, func, select, true
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.transaction import pick_columns
-from oah.adapters.sql.runs.children import CASCADING_STOP_REASONS
+from oah.adapters.sql.runs.descendants import CASCADING_STOP_REASONS
 from oah.adapters.sql.runs.runs import load_runs
 from oah.adapters.sql.runs.session_settings import SELECT_ACTING_SESSION, acting_session_from_row, may_join_active_run
 from oah.adapters.sql.schema.messaging import agent_messages

@@ -18,13 +18,12 @@ from oah.adapters.sql.schema.runs import runs, session_owners, sessions, workers
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.run import ReadyClass, RunStatus, StopReason
-from oah.core.model.runs.step import MESSAGE_WAIT
 from oah.core.model.runs.timeout import TimeoutReason
 from oah.core.policy.recovery.lost_runs import parse_override
 from oah.ports.store.protocol import OwnerRow
 
 ACTIVE = ("running", "waiting_tool")
-_AWAITS_AGENTS = (has_open_wait(MESSAGE_WAIT) & ~has_open_wait("question")).label("awaits_agents")
+_AWAITS_AGENTS = (has_open_wait("children") & ~has_open_wait("question")).label("awaits_agents")
 
 
 class OwnerRepository(Repository):

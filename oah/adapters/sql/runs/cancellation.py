@@ -10,18 +10,18 @@ from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import replace
 
-from sqlalchemy import ColumnElement, Connection, exists, select
+from sqlalchemy import ColumnElement, Connection, select
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import in_values
+from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.children import LIVE, find_children_to_cancel
+from oah.adapters.sql.runs.descendants import CHILDREN, LIVE, add_ancestors, find_runs_to_cancel, walk
 from oah.adapters.sql.runs.list_filters import match_selection
 from oah.adapters.sql.runs.runs import cancel_locked_runs, load_runs
 from oah.adapters.sql.runs.session_audit import audit_session, was_open
-from oah.adapters.sql.schema.delegation import delegations
 from oah.adapters.sql.schema.runs import runs
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import RunKind, StopReason
@@ -53,7 +53,7 @@ class CancellationRepository(Repository):
             selected = in_values(connection, runs.c.id, run_ids)
             if workspace_id is not None:  # The concatenation keeps SQLite on the primary key.
                 selected &= runs.c.workspace_id.concat("") == workspace_id
-            session_ids = _find_tree_sessions(connection, selected)
+            session_ids = _find_tree_sessions(connection, self._database.statements(connection), selected)
 
         def cancel(transaction: Transaction) -> list[CancelReply]:
             if only_if is None:
@@ -71,7 +71,7 @@ class CancellationRepository(Repository):
         if children_of is not None:
             selected &= runs.c.parent_run_id == children_of
         with self._database.read() as connection:
-            session_ids = _find_tree_sessions(connection, selected)
+            session_ids = _find_tree_sessions(connection, self._database.statements(connection), selected)
 
         def close(transaction: Transaction) -> list[CancelReply]:
             if session_id not in transaction.sessions:
@@ -85,11 +85,12 @@ class CancellationRepository(Repository):
 
     def cancel_descendants(self, parents: Sequence[RunId]) -> list[CancelReply]:
         with self._database.read() as connection:
-            children = [child.run_id for child in find_children_to_cancel(connection, parents)]
-            if not children:
-                return []
-            session_ids = _find_tree_sessions(connection, in_values(connection, runs.c.id, children))
-        return self._with_locks(session_ids, lambda transaction: _cancel_descendants(transaction, parents))
+            sql = self._database.statements(connection)
+            roots = sorted(add_ancestors(sql, parents))
+            session_ids = {run.session_id for run in find_runs_to_cancel(sql, roots)}
+        if not session_ids:
+            return []
+        return self._with_locks(session_ids, lambda transaction: _cancel_descendants(transaction, roots))
 
     def _with_locks(
         self, session_ids: Iterable[SessionId], cancel: Callable[[Transaction], list[CancelReply]]
@@ -115,14 +116,10 @@ def _audit(connection: Connection, replies: Iterable[CancelReply], named: Contai
         write_audit_entries(connection, entries)
 
 
-def _find_tree_sessions(connection: Connection, selected: ColumnElement[bool]) -> set[SessionId]:
+def _find_tree_sessions(connection: Connection, sql: Statements, selected: ColumnElement[bool]) -> set[SessionId]:
     """Return the sessions of the selected runs and of their unfinished descendants."""
-    session_ids: set[SessionId] = set()
-    while level := connection.execute(select(runs.c.id, runs.c.session_id).where(selected)).all():
-        session_ids.update(row.session_id for row in level)
-        is_child = in_values(connection, runs.c.parent_run_id, [row.id for row in level])
-        selected = is_child & runs.c.parent_run_id.is_not(None) & runs.c.status.in_(LIVE)
-    return session_ids
+    roots = {row.id: row.session_id for row in connection.execute(select(runs.c.id, runs.c.session_id).where(selected))}
+    return {*roots.values(), *(run.session_id for _, run in walk(sql, CHILDREN, roots) if run.status in LIVE)}
 
 
 def _cancel_matching(
@@ -142,7 +139,7 @@ def _cancel_trees(transaction: Transaction, roots: ColumnElement[bool], *, by: s
     replies = _cancel(transaction, roots, by=by, reason=StopReason.CANCEL)
     stopped = [reply.run.id for reply in replies if reply.result is not CancelResult.TOO_LATE]
     descendants = _cancel_descendants(transaction, stopped)
-    covered = _find_covered(transaction.connection, [reply.run.id for reply in replies])
+    covered = _find_covered(transaction.hot, [reply.run.id for reply in replies])
     for run_id in covered.keys() - stopped:  # The run has ended, but its messages must cause no further wake.
         transitions.request_stop(transaction, run_id, by=by, reason=StopReason.CANCEL)
     if live := [run_id for each in covered.values() for run_id in each]:
@@ -156,31 +153,24 @@ def _cancel_trees(transaction: Transaction, roots: ColumnElement[bool], *, by: s
     return replies + descendants
 
 
-def _find_covered(connection: Connection, roots: Sequence[RunId]) -> dict[RunId, list[RunId]]:
-    """Find the descendants that are cancelled with `roots` even if their own parent run has finished.
+def _find_covered(sql: Statements, roots: Sequence[RunId]) -> dict[RunId, list[RunId]]:
+    """Find the descendants that are cancelled with `roots` even if that root has finished.
 
     There are two kinds: runs that only deliver messages (wakes), and runs of a session to which work was delegated. The
     result maps each root to such descendants that are unfinished and not yet stopping. A root that has never had a
     descendant of either kind is left out.
     """
-    c = runs.c
-    is_covered = (c.kind == RunKind.WAKE.value) | exists().where(delegations.c.session_id == c.session_id)
-    rows = select(c.id, c.parent_run_id, c.status, c.stop_reason, is_covered.label("is_covered"))
     covered: dict[RunId, list[RunId]] = {}
-    root_of = {run_id: run_id for run_id in roots}
-    while root_of:
-        is_child = in_values(connection, c.parent_run_id, list(root_of)) & c.parent_run_id.is_not(None)
-        level = connection.execute(rows.where(is_child)).all()
-        root_of = {row.id: root_of[row.parent_run_id] for row in level}
-        for row in (each for each in level if each.is_covered):
-            is_working = row.status in LIVE and row.stop_reason is None
-            covered.setdefault(root_of[row.id], []).extend([row.id] if is_working else [])
+    for root, run in walk(sql, CHILDREN, roots):
+        if run.kind == RunKind.WAKE or run.is_delegated:
+            is_working = run.status in LIVE and run.stop_reason is None
+            covered.setdefault(root, []).extend([run.id] if is_working else [])
     return covered
 
 
 def _cancel_descendants(transaction: Transaction, parents: Sequence[RunId]) -> list[CancelReply]:
     replies: list[CancelReply] = []
-    while children := find_children_to_cancel(transaction.connection, parents):
+    while children := find_runs_to_cancel(transaction.hot, parents):
         by_actor = defaultdict(list)
         for child in children:
             by_actor[child.by].append(child.run_id)

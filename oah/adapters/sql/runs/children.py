@@ -1,46 +1,36 @@
-"""Create child sessions and find the child runs to cancel when their parent is stopped."""
+"""Create child sessions, and find the runs that have unfinished children."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from sqlalchemy import (
     ColumnElement,
-    Connection,
     Text,
-    and_,
     case,
     cast,
     exists,
     false,
-    func,
-    or_,
     select,
     text,
 )
 
-from oah.adapters.sql.columns import in_values, is_among
+from oah.adapters.sql.columns import is_among
 from oah.adapters.sql.db.constant import Statement
 from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, pick_columns
 from oah.adapters.sql.runs.child_limits import require_active_parent
+from oah.adapters.sql.runs.descendants import LIVE
 from oah.adapters.sql.runs.sessions import insert_session
-from oah.adapters.sql.schema.delegation import delegations
-from oah.adapters.sql.schema.runs import LIVE_CHILD, WORKER_LOST, run_attempts, run_steps, runs, sessions
+from oah.adapters.sql.schema.runs import LIVE_CHILD, run_steps, runs, sessions
 from oah.core.model.ids import RunId
-from oah.core.model.runs.run import StopReason
 from oah.core.model.runs.step import StepKind
 from oah.core.model.sessions.session import Session
 from oah.errors import Conflict
-from oah.ports.store.dispatch.recovery import AttemptEnd
 from oah.ports.store.sessions.children import ParentAttempt
 
-LIVE = ("queued", "running", "waiting_tool")
-CASCADING_STOP_REASONS = (StopReason.CANCEL, StopReason.PARENT, StopReason.INTERRUPT, StopReason.ROLLBACK)
-"""Stop reasons that cancel a run and its children. Timeouts do not cascade."""
 _child = runs.alias("child")
 _LIVE_CHILD_ELSEWHERE = select(_child.c.id).where(
     _child.c.parent_run_id == runs.c.id, text(LIVE_CHILD), _child.c.session_id != runs.c.session_id
@@ -48,14 +38,6 @@ _LIVE_CHILD_ELSEWHERE = select(_child.c.id).where(
 _READ_LIVE_CHILD = Statement(
     select(runs.c.id, _LIVE_CHILD_ELSEWHERE.limit(1).label("child")).where(is_among(runs.c.id, "runs"))
 )
-
-
-@dataclass(frozen=True, slots=True)
-class ChildToCancel:
-    """An unfinished child run to cancel, with the actor that cancelled its parent."""
-
-    run_id: RunId
-    by: str
 
 
 def find_runs_with_live_children(sql: Statements, of: Sequence[RunId]) -> set[RunId]:
@@ -106,48 +88,6 @@ class ChildRunRepository(Repository):
             return set()
         with self._database.lookup() as sql:
             return find_runs_with_live_children(sql, runs)
-
-
-def find_children_to_cancel(connection: Connection, parents: Sequence[RunId]) -> list[ChildToCancel]:
-    """Return the unfinished children of cancelled or stopping parents, in submission order."""
-    child, parent = runs.alias("c"), runs.alias("p")
-    stopping = and_(
-        parent.c.status.in_(("running", "waiting_tool")),
-        parent.c.cancel_requested_at.is_not(None),
-        parent.c.stop_reason.in_(CASCADING_STOP_REASONS),
-    )
-    # Nobody would read the results of a failed lead. One that has lost its worker can be requeued for them.
-    is_failed_lead = and_(
-        parent.c.status.in_(("failed", "timed_out")),
-        ~exists().where(
-            run_attempts.c.run_id == parent.c.id,
-            run_attempts.c.attempt == parent.c.attempt,
-            run_attempts.c.outcome.in_([WORKER_LOST, AttemptEnd.REFUSED.value]),
-        ),
-        exists().where(delegations.c.session_id == child.c.session_id),
-    )
-    ended = and_(or_(parent.c.status == "cancelled", is_failed_lead), child.c.created_at <= parent.c.ended_at)
-    # Exempt children that were manually requeued after the parent was cancelled.
-    manually_requeued = exists().where(
-        run_steps.c.run_id == child.c.id,
-        run_steps.c.name == "run.requeued",
-        run_steps.c.at > func.coalesce(parent.c.cancel_requested_at, parent.c.ended_at),
-        run_steps.c.data["requeued_by"].as_string().is_not(None),
-    )
-    statement = (
-        select(child.c.id, parent.c.cancel_requested_by)
-        .select_from(child.join(parent, parent.c.id == child.c.parent_run_id))
-        .where(
-            child.c.parent_run_id.is_not(None),
-            child.c.status.in_(LIVE),
-            child.c.cancel_requested_at.is_(None),
-            or_(stopping, ended),
-            ~manually_requeued,
-        )
-        .order_by(child.c.created_at)
-    )
-    statement = statement.where(in_values(connection, child.c.parent_run_id, parents))
-    return [ChildToCancel(RunId(row[0]), row[1] or "system") for row in connection.execute(statement)]
 
 
 def has_open_wait(key: str, *conditions: ColumnElement[bool]) -> ColumnElement[bool]:

@@ -12,6 +12,7 @@ from oah.adapters.sql.columns import from_us, now
 from oah.adapters.sql.db.rows import RUN_COLUMNS, decode_description, run_from_row, session_from_row
 from oah.adapters.sql.db.transaction import NewEvent, Transaction, pick_columns
 from oah.adapters.sql.runs.admission import Entry, admit
+from oah.adapters.sql.runs.current_work import list_current_runs
 from oah.adapters.sql.runs.uploads import add_upload
 from oah.adapters.sql.schema.fleet import schedules
 from oah.adapters.sql.schema.results import session_uploads
@@ -42,15 +43,14 @@ def move_schedules(connection: Connection, workspace_id: WorkspaceId, source: Se
 def move_runs(transaction: Transaction, source: SessionId, target: Session) -> list[AcceptedRun]:
     """Move the queued prompts of a locked session to a new one, with their order and their settings.
 
-    A wake stays behind. Raises Conflict `session_busy` if a run has started and not ended.
+    A wake stays behind. Raises Conflict `session_busy` if the session has current work.
     """
     connection = transaction.connection
-    queued = select(*pick_columns(runs, RUN_COLUMNS)).where(runs.c.session_id == source, text(QUEUED))
-    rows = connection.execute(queued.order_by(runs.c.position)).all()
-    if transaction.hot.active_sessions([source]) or any(row.attempt for row in rows):
+    if list_current_runs(transaction.hot, source):
         message = f"session {source} has a run that is active or waits for its next attempt"
         raise Conflict(message, code="session_busy", hint="wait for that run, or cancel it")
-    rows = [row for row in rows if row.kind == RunKind.PROMPT]
+    queued = select(*pick_columns(runs, RUN_COLUMNS)).filter_by(session_id=source, kind=RunKind.PROMPT.value)
+    rows = connection.execute(queued.where(text(QUEUED)).order_by(runs.c.position)).all()
     if not rows:
         return []
     admit(
@@ -63,7 +63,7 @@ def move_runs(transaction: Transaction, source: SessionId, target: Session) -> l
     workspace_id = target.workspace_id
     transaction.adjust_queued_counts({(source, workspace_id): -len(rows), (target.id, workspace_id): len(rows)})
     transaction.append_events(
-        [NewEvent(source, EventType.RUN_MOVED, row.id, 0, {"session_id": target.id}) for row in rows]
+        [NewEvent(source, EventType.RUN_MOVED, row.id, row.attempt, {"session_id": target.id}) for row in rows]
     )
     moved = select(*pick_columns(runs, RUN_COLUMNS)).filter_by(session_id=target.id).order_by(runs.c.position)
     return _announce(transaction, connection.execute(moved).all(), target)
@@ -100,7 +100,7 @@ def _place_runs(connection: Connection, rows: Sequence[Row[Any]], target: Sessio
 
 
 def keep_pause(transaction: Transaction, source: SessionId, target: SessionId) -> None:
-    """Pause `target` if `source` is paused, so that the work that has moved keeps waiting."""
+    """Pause `target` if `source` is paused, because the pause applies to the conversation."""
     if HoldReason.PAUSED in session_from_row(transaction.sessions[source]).holds:
         transaction.hot.set_holds(target, {HoldReason.PAUSED.value: None})
 
@@ -108,7 +108,9 @@ def keep_pause(transaction: Transaction, source: SessionId, target: SessionId) -
 def _announce(transaction: Transaction, rows: Sequence[Row[Any]], target: Session) -> list[AcceptedRun]:
     moved = [run_from_row(row) for row in rows]
     events = [
-        NewEvent(target.id, EventType.RUN_QUEUED, run.id, 0, {"class": run.run_class, "position": run.position})
+        NewEvent(
+            target.id, EventType.RUN_QUEUED, run.id, run.attempt, {"class": run.run_class, "position": run.position}
+        )
         for run in moved
     ]
     current = from_us(transaction.read_queue_state(target.id).now_us)

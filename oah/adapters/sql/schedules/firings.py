@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import Connection, RowMapping, Select, delete, select, text, update
+from sqlalchemy import Connection, RowMapping, Select, case, delete, exists, false, func, select, text, update
 
 from oah.adapters.sql.changes import put_firing
 from oah.adapters.sql.columns import now
@@ -21,14 +22,25 @@ from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schedules.definitions import audit_schedule, schedule_from_row
 from oah.adapters.sql.schema.fleet import FIRING, schedule_firings, schedules
-from oah.adapters.sql.schema.runs import runs
+from oah.adapters.sql.schema.runs import ACTIVE, runs
 from oah.core.model.ids import RunId
 from oah.core.model.runs.run import RunStatus
-from oah.core.model.runs.schedule import WITH_RUN, Firing, FiringOutcome, Schedule, build_refused_firing
+from oah.core.model.runs.schedule import WITH_RUN, Firing, FiringOutcome, Overlap, Schedule, build_refused_firing
 from oah.errors import NotFound, RequestError
 from oah.ports.store.changes import DueChange
 from oah.ports.store.protocol import AcceptedRun, SubmitLimits
 from oah.ports.store.runs.schedules import DueRun, DueSchedule, FireResult, NextFiring
+
+_FIRED_RUNS = select(runs.c.id).where(runs.c.id == schedule_firings.c.run_id)
+_IS_STOPPED = runs.c.cancel_requested_at.is_not(None)
+_AWAITS_STOP = case(
+    (
+        schedules.c.overlap == Overlap.CANCEL_PREVIOUS.value,
+        _FIRED_RUNS.where(schedule_firings.c.schedule_id == schedules.c.id, text(ACTIVE), _IS_STOPPED).exists(),
+    ),
+    else_=false(),
+)
+"""Matches the schedules that fire only once their cancelled run has stopped."""
 
 
 class FiringRepository(Repository):
@@ -42,14 +54,14 @@ class FiringRepository(Repository):
     def list_due_schedules(self, *, limit: int) -> tuple[datetime, list[DueSchedule]]:
         statement = (
             select(schedules)
-            .where(text(FIRING), schedules.c.next_at <= now())
+            .where(text(FIRING), schedules.c.next_at <= now(), ~_AWAITS_STOP)
             .order_by(schedules.c.next_at, schedules.c.id)
             .limit(limit)
         )
         with self._database.read() as connection:
             found = decode_readable(schedule_from_row, connection.execute(statement).mappings())
             at = to_datetime(to_optional_datetime(connection.execute(select(now())).scalar_one()))
-            return at, [DueSchedule(each, _find_last_run(connection, each.id)) for each in found]
+            return at, [_describe_due(connection, each) for each in found]
 
     def list_next_firings(self) -> tuple[datetime, list[NextFiring]]:
         columns = (schedules.c.name, schedules.c.cron, schedules.c.timezone, schedules.c.next_at)
@@ -210,20 +222,21 @@ def _trim_history(connection: Connection, schedule: Schedule, keep: int) -> None
     oldest = connection.execute(kept).scalar_one_or_none()
     if oldest is not None:
         old = (schedule_firings.c.schedule_id == schedule.id, schedule_firings.c.fire_at <= oldest)
-        connection.execute(delete(schedule_firings).where(*old))
+        is_unfinished = exists().where(runs.c.id == schedule_firings.c.run_id, runs.c.ended_at.is_(None))
+        connection.execute(delete(schedule_firings).where(*old, ~is_unfinished))
 
 
-def _find_last_run(connection: Connection, schedule_id: str) -> RunId | None:
-    """Return the run of the latest past firing. A run from a time when the clock was ahead must not hide it."""
-    statement = (
-        select(schedule_firings.c.run_id)
-        .where(schedule_firings.c.schedule_id == schedule_id, schedule_firings.c.run_id.is_not(None))
-        .where(schedule_firings.c.fire_at <= now())
-        .order_by(schedule_firings.c.fire_at.desc())
-        .limit(1)
+def _describe_due(connection: Connection, schedule: Schedule) -> DueSchedule:
+    if schedule.overlap is Overlap.QUEUE:
+        return DueSchedule(schedule)
+    own = _FIRED_RUNS.where(schedule_firings.c.schedule_id == schedule.id)
+    unfinished = connection.scalars(own.where(runs.c.ended_at.is_(None)).order_by(schedule_firings.c.fire_at))
+    due = DueSchedule(schedule, tuple(unfinished))
+    if schedule.overlap is not Overlap.CANCEL_PREVIOUS:
+        return due
+    return replace(
+        due, stopped_at=connection.scalar(own.with_only_columns(func.max(runs.c.ended_at)).where(_IS_STOPPED))
     )
-    found = connection.execute(statement).scalar_one_or_none()
-    return None if found is None else RunId(found)
 
 
 def _build_firing(

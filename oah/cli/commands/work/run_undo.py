@@ -21,6 +21,7 @@ from oah.cli.display.output import format_cell
 from oah.cli.display.patch_output import list_files
 from oah.cli.errors import print_warning
 from oah.cli.repositories.local_checkout import open_checkout, run_git
+from oah.cli.repositories.session_change import find_last_executed
 from oah.cli.tasks.task_choice import show_id
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound
@@ -46,9 +47,10 @@ class RunUndo:
 
     def find_last_run(self) -> str:
         """Return the ID of the last run that has worked in this checkout itself, and not in a worktree."""
-        run = next(
-            (each for each in self._list_runs(os.getcwd()) if not each["parent_run_id"] and self._is_here(each)), None
-        )
+        runs = self._list_runs(os.getcwd())
+        newest = next((each for each in runs if not each["parent_run_id"] and self._is_here(each)), None)
+        own = [each for each in runs if newest and each["session_id"] == newest["session_id"]]
+        run = find_last_executed([each for each in own if not each["parent_run_id"]])
         if run is None:
             raise NotFound(f"no run has worked in {Path.cwd()}", hint="name one from `oah run list`")
         click.echo(f"using run {show_id(run['id'])}", err=True)

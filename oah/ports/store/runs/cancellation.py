@@ -36,7 +36,7 @@ class CancellationStore(Protocol):
     def cancel_descendants(self, parents: Sequence[RunId]) -> list[CancelReply]:
         """Cancel the descendants of those parents that are cancelled or being cancelled.
 
-        Skips children that already have a stop request, were submitted after the parent ended, or were manually
-        requeued since the cancel.
+        A finished parent stands for its nearest unfinished or cancelled ancestor too. Skips runs that already have a
+        stop request, were submitted after the cancelled run ended, or were manually requeued since the cancel.
         """
         ...

@@ -11,9 +11,12 @@ from oah.adapters.sql.runs import cancellation
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.runs.run import OnBusy, RunStatus, StopReason
 from oah.core.model.sessions.session import HoldReason
+from oah.core.policy.runs.children import ChildBounds
 from oah.errors import Unavailable
 from oah.ports.store.protocol import CancelResult, RecoveryAction, RetryPlan
-from tests.support.harnesses.store_driver import StoreDriver, fence_of
+from oah.ports.store.runs.steps import RunCaller
+from oah.ports.store.sessions.children import ParentAttempt
+from tests.support.harnesses.store_driver import StoreDriver, accepted, fence_of
 
 S1 = SessionId("s1")
 
@@ -234,7 +237,7 @@ def test_bulk_stop_takes_effect_completely_or_not_at_all(store_driver, monkeypat
     cancel = cancellation.cancel_locked_runs
 
     def fail_at_grandchild(transaction, targets, **options):
-        if targets[0].id == "grand":
+        if any(run.id == "grand" for run in targets):
             raise Unavailable("connection lost")
         return cancel(transaction, targets, **options)
 
@@ -256,3 +259,54 @@ def test_bulk_stop_includes_child_submitted_before_sessions_are_locked(store_dri
     replies = store_driver.store.cancellations.cancel_runs(["p"], None, by="me")
     assert [reply.run.id for reply in replies] == ["p", "active", "queued", "grand"]
     store_driver.audit()
+
+
+@pytest.mark.parametrize("by_leader", [False, True])
+@pytest.mark.parametrize("status", [RunStatus.COMPLETED, RunStatus.FAILED])
+def test_cancel_reaches_the_descendants_of_a_finished_child(store_driver, status, by_leader):
+    store_driver.submit(run_id="p")
+    store_driver.start()
+    store_driver.submit(store_driver.session("s2"), "child", parent_run_id=RunId("p"))
+    store_driver.submit(store_driver.session("s3"), "grand", parent_run_id=RunId("child"))
+    store_driver.settle(store_driver.start("s2"), status)
+    assert cascade(store_driver) == set()
+    if by_leader:
+        store_driver.store.runs.cancel(RunId("p"), None, by="me")
+        cascade(store_driver)
+    else:
+        store_driver.store.cancellations.cancel_runs(["p"], None, by="me")
+    grand = store_driver.run("grand")
+    assert (grand.status, grand.stop_reason, grand.cancel_requested_by) == ("cancelled", "parent", "me")
+    store_driver.audit()
+
+
+@pytest.mark.parametrize("is_finished", [False, True])
+def test_requeued_parent_gets_a_new_child_only_in_place_of_a_cancelled_one(store_driver, is_finished):
+    def submit_child(started):
+        fence = fence_of(started)
+        parent = ParentAttempt(fence.session_id, fence.run_id, fence.attempt, fence.token, ChildBounds())
+        new = store_driver.new("s2", parent_run_id="p", parent=parent, idempotency_key="k", request_hash="h")
+        return accepted(store_driver.send(new)[0]).run.id
+
+    store_driver.session("s2")
+    store_driver.submit(run_id="p")
+    started = store_driver.start()
+    first = submit_child(started)
+    if is_finished:
+        store_driver.settle(store_driver.start("s2"))
+    store_driver.store.cancellations.cancel_runs(["p"], None, by="me")
+    store_driver.settle(started, RunStatus.CANCELLED)
+    store_driver.store.requeues.requeue(RunId("p"), None, by="operator")
+    started = store_driver.start()
+    second = submit_child(started)
+    assert (second == first) == is_finished
+    store_driver.store.runs.cancel(second, None, by="the parent")
+    assert submit_child(started) == second
+    store_driver.audit()
+
+
+def test_run_that_waits_for_its_children_is_recovered_like_a_running_one(store_driver):
+    create_run_tree(store_driver)
+    fence = store_driver.store.steps.get_active_fence(RunId("p"))
+    store_driver.store.steps.wait_run(RunCaller(fence.run_id, fence=fence), "children", timeout=None, children=True)
+    assert (store_driver.run("p").status, store_driver.owner("s1").awaits_agents) == ("waiting_tool", True)

@@ -31,6 +31,14 @@ function Prompt({ run }) {
     <details class="full-prompt"><summary>Full prompt</summary><${Code} text=${run.input} /></details>`;
 }
 
+const STEERING_NOTES = { pending: "not read yet", not_delivered: "not delivered", unknown: "may not have been delivered" };
+
+/** Show text that was sent during the turn. A message has its own bubble. */
+const Steering = ({ text, by, state, message_id }) =>
+  !message_id &&
+  html`<p class="bubble text">${text}</p>
+    <small class="author">${["Sent during the turn", authorName(by), STEERING_NOTES[state]].filter(Boolean).join(" · ")}</small>`;
+
 function Turn(/** @type {Props} */ { run, session, cursor, isLast, children }) {
   const full = useApi(run.input_truncated && `runs/${run.id}`, {}, 0).data ?? run;
   const [finished, queued, publishes] = [isFinished(run), run.status === "queued", run.publish?.skip_agent];
@@ -44,6 +52,7 @@ function Turn(/** @type {Props} */ { run, session, cursor, isLast, children }) {
   return html`<article class="stack">
     ${full.input && html`<${Prompt} run=${full} />`}
     ${children}
+    ${run.steering?.map(Steering)}
     ${run.attachments?.length > 0 && html`<div class="row attached">${run.attachments.map(({ name }) => html`<span class="chip">${name}</span>`)}</div>`}
     <div class="card padded stack">
       <div class="row spread">

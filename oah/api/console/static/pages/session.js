@@ -177,7 +177,7 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
   const { id, holds } = session;
   // A key's sessions are one conversation, which its latest session continues.
   const named = session.key && { key: session.key, workspace: session.workspace_id };
-  const turns = named || { session: id };
+  const turns = { ...(named || { session: id }), sort: "execution" };
   const newest = useApi("runs", { ...turns, limit: TURNS_PER_PAGE });
   const older = useApi(cursor && "runs", { ...turns, cursor, limit: TURNS_PER_PAGE });
   const holder = useApi(named && session.state !== "open" && "sessions", named || {}).data?.items[0];

@@ -143,6 +143,16 @@ def test_voided_or_unanswered_repeated_turn_is_removed(spec: AgentSpec, run: str
     assert ("kept" in path.read_text(), "second" not in path.read_text()) == (True, removed)
 
 
+@pytest.mark.parametrize(("last_turn", "kept"), [("voided/0/2", 0), ("voided/1/0", 2)], ids=["retry", "requeue"])
+def test_rollback_removes_every_attempt_since_the_last_requeue(spec: AgentSpec, last_turn: str, kept: int) -> None:
+    append(spec, user="first", reply="kept")
+    for turn in ("voided/0/0", "voided/0/1", last_turn):
+        begin(spec).save_checkpoint("voided", turn)
+        path = append(spec, user="second", reply="half done")
+    assert begin(spec, is_voided=bool).is_resuming
+    assert ("kept" in path.read_text(), path.read_text().count("second")) == (True, kept)
+
+
 def test_rollback_of_a_rewritten_transcript_starts_over(spec: AgentSpec) -> None:
     path = append(spec, user="first")
     begin(spec).save_checkpoint("voided")

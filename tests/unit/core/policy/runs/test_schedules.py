@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -23,7 +24,9 @@ def view(
     late: float, behind: float = 0, overlap: Overlap = Overlap.SKIP, previous: RunStatus | None = None
 ) -> ScheduleView:
     latest = DUE + timedelta(seconds=behind)
-    return ScheduleView(DUE, latest, latest + timedelta(seconds=late), overlap, previous)
+    return ScheduleView(
+        DUE, latest, latest + timedelta(seconds=late), overlap, bool(previous and not previous.terminal)
+    )
 
 
 @pytest.mark.parametrize(
@@ -40,6 +43,8 @@ def view(
         (view(0, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.RUNNING), FiringPlan(fire=DUE, cancel=True)),
         (view(0, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.FAILED), FiringPlan(fire=DUE)),
         (view(61, overlap=Overlap.CANCEL_PREVIOUS, previous=RunStatus.RUNNING), FiringPlan(missed=DUE)),
+        (replace(view(120), stopped_at=DUE + timedelta(seconds=119)), FiringPlan(fire=DUE)),
+        (replace(view(120), stopped_at=DUE + timedelta(seconds=59)), FiringPlan(missed=DUE)),
     ],
 )
 def test_plan_follows_lateness_and_overlap_policy(given_view: ScheduleView, wanted: FiringPlan) -> None:
