@@ -13,8 +13,8 @@ from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.text import encode_json, require_storable
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.messaging.agent_enqueue import record_steer_result
+from oah.adapters.sql.messaging.steering import withdraw_steering
 from oah.adapters.sql.runs import owed_hooks
-from oah.adapters.sql.runs.steering import withdraw_steering
 from oah.adapters.sql.schema.runs import runs, session_owners, worker_commands
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import RunId, SessionId, WorkerId

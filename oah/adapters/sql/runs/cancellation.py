@@ -17,8 +17,9 @@ from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.run_tree import walk
 from oah.adapters.sql.runs import transitions
-from oah.adapters.sql.runs.descendants import CHILDREN, LIVE, add_ancestors, find_runs_to_cancel, walk
+from oah.adapters.sql.runs.descendants import CHILDREN, LIVE, add_ancestors, find_runs_to_cancel
 from oah.adapters.sql.runs.list_filters import match_selection
 from oah.adapters.sql.runs.runs import cancel_locked_runs, load_runs
 from oah.adapters.sql.runs.session_audit import audit_session, was_open
