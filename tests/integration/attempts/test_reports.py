@@ -109,7 +109,9 @@ def test_message_that_fails_does_not_fail_the_run_or_lose_earlier_work(site, sec
     site.agent.will("echo > made", second)
     assert site.run()["status"] == "completed"
     own = site.agent.turns[turns - 1]
-    assert (own.text, own.request.attempt, own.files) == ("Work.", attempt, {"made"})
+    prompt, _, notice = own.text.partition("\n\n")
+    assert (prompt, own.request.attempt, own.files) == ("Work.", attempt, {"made"})
+    assert ('"Bash" (completed)' in notice) == (attempt == 2), "a new attempt is told of the earlier one's calls"
 
 
 def test_commands_use_the_runs_time_and_a_secret_in_the_diff_is_flagged(site):
