@@ -1,4 +1,4 @@
-"""Simulate outages and harmful runs, with this release's rules for suspects and with those of 0.10.0.
+"""Simulate outages and harmful runs, to show what the rules for suspects cost.
 
 Run it with `python -m benchmarks.harmful_runs`. The recovery decisions and the suspects come from the real policies.
 Time advances in seconds. A lost run continues from where it was, and a harmful run strikes again in every attempt.
@@ -10,7 +10,7 @@ import itertools
 import math
 import random
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from statistics import fmean
@@ -95,12 +95,6 @@ class Worker:
         if run.is_suspect:
             return not any(each.is_suspect or each.is_cleared for each in self.runs)
         return not (run.is_cleared and any(each.is_suspect for each in self.runs))
-
-
-def find_suspects_of_0_10(runs: Sequence[suspects.LostRun], _: Sequence[WorkerReport], __: timedelta) -> set[RunId]:
-    """Apply the rule of release 0.10.0, which counts losses without asking what was lost."""
-    final = {run.losses[-1] for run in runs if run.is_on_last_attempt}
-    return {run.id for run in runs if run.attempts >= suspects.SUSPECT_AFTER_LOSSES or run.losses[-1] in final}
 
 
 def _at(second: float) -> datetime:
@@ -274,19 +268,14 @@ def list_scenarios() -> Iterator[Scenario]:
 @click.command()
 @click.option("--seeds", default=20, show_default=True, help="Number of repetitions of each scenario.")
 def main(seeds: int) -> None:
-    """Print a table with the costs of each scenario, as `0.10.0 → now`."""
+    """Print a table with the costs of each scenario."""
     harmless = "Harmless runs in quarantine | Harmless runs without an attempt left"
     click.echo(f"| Outages | Harmful runs | Idle slot hours | Crashed workers | {harmless} |")
     click.echo("|---|---|---|---|---|---|")
     for each in list_scenarios():
-        old, new = (average(each, rule, seeds) for rule in (find_suspects_of_0_10, suspects.find_suspects))
         harm = "{} × {} after {} to {} s".format(each.harmful, each.harm, *each.strikes_after) if each.harmful else ""
-        click.echo(
-            f"| {', '.join(each.outages)} | {harm} | {old.idle_slot_hours:.1f} → {new.idle_slot_hours:.1f} "
-            f"| {old.crashed_workers:.1f} → {new.crashed_workers:.1f} "
-            f"| {old.harmless_in_quarantine:.1f} → {new.harmless_in_quarantine:.1f} "
-            f"| {old.harmless_without_attempts:.1f} → {new.harmless_without_attempts:.1f} |"
-        )
+        costs = " | ".join(f"{cost:.1f}" for cost in astuple(average(each, suspects.find_suspects, seeds)))
+        click.echo(f"| {', '.join(each.outages)} | {harm} | {costs} |")
 
 
 if __name__ == "__main__":
