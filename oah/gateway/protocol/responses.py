@@ -25,7 +25,7 @@ from oah.errors import (
     RequestError,
 )
 from oah.gateway.protocol.priority_aliases import priority_name
-from oah.gateway.protocol.subjects import InvalidSubject, ProtocolVersion
+from oah.gateway.protocol.subjects import InvalidSubject, ProtocolVersion, RequestSubject, Verb
 from oah.ports.store.messaging.mailboxes import SendReceipt
 
 ResponseBody = Mapping[str, Any]
@@ -82,6 +82,12 @@ def build_send_response(version: ProtocolVersion, found: SendReceipt) -> Respons
     if found.duplicate:
         fields["duplicate"] = True
     return build_success(version, **fields)
+
+
+def build_answer_response(request: RequestSubject, *, applied: bool) -> ResponseBody:
+    """Build the response to a DELETE, an ACK or a reply to a delivery."""
+    fields = {Verb.DELETE: {"deleted": applied}, Verb.REPLY: {"applied": applied}}
+    return build_success(request.era, **fields.get(request.verb, {}))
 
 
 def serialize_metadata(message: Message) -> ResponseBody:

@@ -18,6 +18,8 @@ from psycopg import ClientCursor
 from sqlalchemy import event
 from sqlalchemy.engine import Engine
 
+from oah.adapters.sql.postgres import database as postgres
+from oah.adapters.sql.sqlite import database as sqlite
 from oah.adapters.sql.sqlite.connections import now_us
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import MailboxId
@@ -94,6 +96,7 @@ WORK = {
     "ack": lambda mail: mail.store.queue_groups.settle_lease(BOX, "lease5", ack=True),
     "nack": lambda mail: mail.store.queue_groups.settle_lease(BOX, "lease6", ack=False, delay=MINUTE),
     "finish": lambda mail: [mail.store.queue_groups.finish_message(BOX, "g", 7) for _ in range(2)],
+    "finish many": lambda mail: mail.store.queue_groups.finish_messages(BOX, "g", range(20, 30)),
     "extend": lambda mail: mail.store.queue_groups.extend_leases("h1", lease=MINUTE),
     "ended": lambda mail: mail.store.message_expiry.find_mailboxes_with_expired_leases(
         [BOX, *(MailboxId(f"mbx_{n}") for n in range(1, 200))]
@@ -115,10 +118,25 @@ class StatementCapture:
     def __enter__(self) -> list[tuple[str, Any]]:
         self.sent: list[tuple[str, Any]] = []
         event.listen(Engine, "before_cursor_execute", self._catch)
+        self._patch = pytest.MonkeyPatch()
+        self._catch_constant(postgres.PostgresStatements, postgres.DIALECT)
+        self._catch_constant(sqlite.SqliteStatements, sqlite.DIALECT)
         return self.sent
 
     def __exit__(self, *_: object) -> None:
         event.remove(Engine, "before_cursor_execute", self._catch)
+        self._patch.undo()
+
+    def _catch_constant(self, statements: Any, dialect: Any) -> None:
+        execute_many = statements.execute_many
+
+        def catch(own: Any, statement: Any, batch: Any) -> Any:
+            for values in statement.combine(dialect, batch)[:1]:
+                compiled = statement.compile(dialect, values)
+                self.sent.append((compiled.text, compiled.encode(values)))
+            return execute_many(own, statement, batch)
+
+        self._patch.setattr(statements, "execute_many", catch)
 
     def _catch(self, conn: Any, cursor: Any, statement: str, parameters: Any, context: Any, many: bool) -> None:
         if statement.lstrip().startswith(("SELECT", "DELETE", "UPDATE", "INSERT", "WITH")):

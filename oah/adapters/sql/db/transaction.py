@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from functools import cached_property
 from itertools import count
 from typing import Any, NamedTuple
@@ -187,10 +188,14 @@ class HotTransaction:
             raise NotFound(f"session {session_id} not found")
         return found
 
+    def read_time(self) -> datetime:
+        """Return the database time after the statements so far."""
+        [row] = self.hot.execute(_READ_CLOCK)()
+        return to_datetime(row.now)
+
     def now_iso(self) -> str:
         """Return the database time as an ISO 8601 string, for use in JSON columns."""
-        [row] = self.hot.execute(_READ_CLOCK)()
-        return to_datetime(row.now).isoformat(timespec="microseconds")
+        return self.read_time().isoformat(timespec="microseconds")
 
     def append_event(
         self,

@@ -32,7 +32,9 @@ from oah.core.model.messaging.message import Message, parse_priority
 from oah.errors import Conflict
 from oah.ports.store.maintenance.dead_letters import DeadLetter, DeadLetterKind
 
-REASON = "not acknowledged by queue group"
+ATTEMPTS_SPENT = "attempts_spent"
+TERMINATED = "message_terminated"
+_REASONS = {ATTEMPTS_SPENT: "not acknowledged by queue group", TERMINATED: "terminated by queue group"}
 
 
 def dead_letter_message(
@@ -47,7 +49,7 @@ def dead_letter_message(
         "subject": message.id,
         "session_id": None,
         "code": code,
-        "reason": f"{REASON} {group} after {attempts} attempts",
+        "reason": f"{_REASONS[code]} {group} after {attempts} attempts",
         "payload": {
             "message_id": message.id,
             "mailbox": mailbox.address,

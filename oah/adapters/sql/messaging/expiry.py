@@ -18,6 +18,7 @@ from oah.adapters.sql.columns import in_values
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.messaging.agent_delivery import find_sender_sessions
 from oah.adapters.sql.messaging.agent_enqueue import activate_delayed_message
+from oah.adapters.sql.messaging.numbers import remember_last_number
 from oah.adapters.sql.messaging.queue_groups import release_group_lease
 from oah.adapters.sql.messaging.quota import adjust_mailbox_count, delete_mailbox_row
 from oah.adapters.sql.messaging.rows import (
@@ -168,11 +169,8 @@ class MessageExpiryRepository(Repository):
             )
             expired = set(connection.execute(recheck).scalars())
             for mailbox_id in sorted(mailbox_ids):
-                in_mailbox = [row for row in rows if row.mailbox_id == mailbox_id and row.id in expired]
-                if in_mailbox:
-                    done.messages += delete_message_rows(
-                        connection, mailbox_id, [row.id for row in in_mailbox], [row.seq for row in in_mailbox]
-                    )
+                ids = [row.id for row in rows if row.mailbox_id == mailbox_id and row.id in expired]
+                done.messages += delete_message_rows(transaction.hot, mailbox_id, ids)
 
     def _expire_leases(self, done: _SweepTotals, limit: int) -> None:
         with self._database.read() as connection:
@@ -231,6 +229,7 @@ class MessageExpiryRepository(Repository):
             if len(ids) < limit:
                 for table in (group_leases, group_cursors, message_keys):
                     connection.execute(delete(table).where(table.c.mailbox_id == name))
+                remember_last_number(transaction, box)
                 uncounted = delete_mailbox_row(connection, name)
                 done.mailboxes += 1
                 done.gone.append(box.id)
@@ -303,5 +302,5 @@ def _assign_sequence_numbers(transaction: Transaction, box: Mailbox, rows: Seque
             )
         )
     connection.execute(update(mailboxes).where(mailboxes.c.id == box.id).values(last_seq=seq))
-    delete_superseded_messages(connection, box.id, newest)
+    delete_superseded_messages(transaction.hot, box.id, newest)
     return sent

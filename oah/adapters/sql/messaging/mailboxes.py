@@ -17,7 +17,8 @@ from sqlalchemy.dialects.postgresql import ARRAY
 from oah.adapters.sql.columns import MICROSECOND, age_us, now, now_plus_us
 from oah.adapters.sql.db.pagination import MAX_PAGE_SIZE
 from oah.adapters.sql.db.text import require_storable
-from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.messaging.numbers import continue_numbers, remember_last_number
 from oah.adapters.sql.messaging.quota import adjust_mailbox_count, reserve_mailbox_quota, uncount_mailbox
 from oah.adapters.sql.messaging.rows import (
     MAILBOX_COLUMNS,
@@ -113,13 +114,14 @@ class MailboxRepository(Repository):
                     existing = mailbox_from_row(found)
                     if is_unexpired(existing, read_database_time(connection)):
                         return CreateMailboxResult(existing, new=False)
-                    change -= _tombstone(connection, existing)
+                    change -= _tombstone(transaction, existing)
                 _require_workspace(connection, new.workspace_id)
                 transaction.insert_or_ignore(mailboxes, **_build_mailbox_row(new))
                 inserted = connection.execute(select(*MAILBOX_COLUMNS).where(mailboxes.c.id == new.id)).first()
                 if inserted is not None:
+                    mailbox = continue_numbers(connection, mailbox_from_row(inserted))
                     reserve_mailbox_quota(transaction, new.workspace_id, change, limit)
-                    return CreateMailboxResult(mailbox_from_row(inserted), new=True)
+                    return CreateMailboxResult(mailbox, new=True)
         raise Broken(f"cannot create mailbox {new.address}: too many concurrent creates and deletes")
 
     def get_mailbox(self, workspace_id: WorkspaceId, address: str) -> Mailbox:
@@ -181,7 +183,7 @@ class MailboxRepository(Repository):
                 )
             if sent_until is not None:
                 _require_unchanged(connection, mailbox_from_row(row), sent_until)
-            adjust_mailbox_count(transaction, workspace_id, -_tombstone(connection, mailbox_from_row(row)))
+            adjust_mailbox_count(transaction, workspace_id, -_tombstone(transaction, mailbox_from_row(row)))
         return True
 
     def get_changed_heads(self, known: Mapping[MailboxId, MailboxHead | None]) -> Mapping[MailboxId, MailboxHead]:
@@ -224,11 +226,13 @@ def _require_workspace(connection: Connection, workspace_id: WorkspaceId) -> Non
         raise NotFound(f"workspace {workspace_id} not found")
 
 
-def _tombstone(connection: Connection, mailbox: Mailbox) -> int:
+def _tombstone(transaction: Transaction, mailbox: Mailbox) -> int:
     """Expire a locked mailbox and rename it to free its address.
 
     Returns 1 if it counted against the quota, otherwise 0.
     """
+    connection = transaction.connection
+    remember_last_number(transaction, mailbox)
     connection.execute(
         update(mailboxes)
         .where(mailboxes.c.id == mailbox.id)

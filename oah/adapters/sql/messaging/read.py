@@ -145,7 +145,7 @@ class MessageReadRepository(Repository):
                 return False
             if mailbox.session_id is not None:
                 return withdraw_for_agent(transaction, mailbox.session_id, row.id)
-            return delete_message_rows(connection, mailbox_id, [row.id], [seq]) > 0
+            return delete_message_rows(transaction.hot, mailbox_id, [row.id]) > 0
 
     def purge_messages(self, mailbox_id: MailboxId, *, sent_until: datetime | None = None) -> int:
         # Expired messages are deleted too, but not counted.

@@ -6,24 +6,17 @@ by ID, then the workspace's mailbox counter (see `quota.py`).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import (
-    ColumnElement,
-    Connection,
-    delete,
-    func,
-    or_,
-    select,
-    text,
-    update,
-)
+from sqlalchemy import ColumnElement, Connection, bindparam, delete, func, or_, select, text, update
 
-from oah.adapters.sql.columns import in_values, now
+from oah.adapters.sql.columns import in_values, is_among, now
+from oah.adapters.sql.db.constant import Statement
 from oah.adapters.sql.db.decoding import decode_or
-from oah.adapters.sql.db.rows import decode_json, duration_from_ms, to_datetime
+from oah.adapters.sql.db.rows import decode_json, duration_from_ms, to_datetime, to_optional_datetime
+from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.transaction import pick_columns
 from oah.adapters.sql.schema.messaging import LIVE, group_leases, mailboxes, messages
 from oah.core.model.ids import MailboxId, MessageId, SessionId, WorkspaceId
@@ -54,6 +47,24 @@ No valid address contains it, so the rename frees the address before the rows ar
 IS_LIVE = text(LIVE)
 MAILBOX_UNEXPIRED = or_(mailboxes.c.expires_at.is_(None), mailboxes.c.expires_at > now())
 MESSAGE_UNEXPIRED = or_(messages.c.expires_at.is_(None), messages.c.expires_at > now())
+LEASES_OF_MESSAGES = (group_leases.c.mailbox_id == bindparam("box"), is_among(group_leases.c.seq, "seqs"))
+
+# The concatenation stops a planner without statistics from scanning the whole mailbox by its index.
+_DELETE_MESSAGES = Statement(
+    delete(messages)
+    .where(is_among(messages.c.id, "ids"), messages.c.mailbox_id.concat("") == bindparam("box"))
+    .returning(messages.c.seq)
+)
+_DELETE_LEASES = Statement(delete(group_leases).where(*LEASES_OF_MESSAGES))
+_UNCOUNT_MESSAGES = Statement(
+    update(mailboxes).filter_by(id=bindparam("box")).values(messages=mailboxes.c.messages - bindparam("count"))
+)
+# The order keeps a planner without statistics on the index of keys.
+_SELECT_BY_KEYS = Statement(
+    select(messages.c.id, messages.c.seq, messages.c.key)
+    .where(messages.c.mailbox_id == bindparam("box"), is_among(messages.c.key, "keys"), messages.c.key.is_not(None))
+    .order_by(messages.c.key)
+)
 
 
 def mailbox_from_row(row: Any) -> Mailbox:
@@ -72,7 +83,7 @@ def mailbox_from_row(row: Any) -> Mailbox:
         messages=row.messages,
         turn=row.turn,
         created_at=to_datetime(row.created_at),
-        expires_at=row.expires_at,
+        expires_at=to_optional_datetime(row.expires_at),
     )
 
 
@@ -172,30 +183,18 @@ def load_messages(connection: Connection, ids: Sequence[str]) -> dict[str, Messa
     return {row.id: message_from_row(row) for row in rows}
 
 
-def delete_message_rows(
-    connection: Connection, mailbox_id: str, ids: Collection[str], numbers: Iterable[int | None]
-) -> int:
+def delete_message_rows(sql: Statements, mailbox_id: str, ids: Collection[str]) -> int:
     """Delete messages and their leases from a locked mailbox, and return the number of messages deleted."""
-    if not ids:
-        return 0
-    count = connection.execute(
-        # The concatenation stops a planner without statistics from scanning the whole mailbox by its index.
-        delete(messages).where(
-            in_values(connection, messages.c.id, ids), messages.c.mailbox_id.concat("") == mailbox_id
-        )
-    ).rowcount
-    seqs = [number for number in numbers if number is not None]
-    if seqs:
-        connection.execute(
-            delete(group_leases).where(
-                group_leases.c.mailbox_id == mailbox_id, in_values(connection, group_leases.c.seq, seqs)
-            )
-        )
-    if count:
-        connection.execute(
-            update(mailboxes).where(mailboxes.c.id == mailbox_id).values(messages=mailboxes.c.messages - count)
-        )
-    return count
+    deleted = sql.execute(_DELETE_MESSAGES, box=mailbox_id, ids=sorted(ids))() if ids else []
+    forget_messages(sql, mailbox_id, [row.seq for row in deleted])
+    return len(deleted)
+
+
+def forget_messages(sql: Statements, mailbox_id: str, numbers: Sequence[int | None]) -> None:
+    """Remove deleted messages from a locked mailbox's leases and count. A delayed message has no number."""
+    if numbers:
+        sql.execute(_DELETE_LEASES, box=mailbox_id, seqs=[each for each in numbers if each is not None])
+        sql.execute(_UNCOUNT_MESSAGES, box=mailbox_id, count=len(numbers))
 
 
 def mark_mailboxes_changed(connection: Connection, ids: Collection[str]) -> None:
@@ -206,15 +205,12 @@ def mark_mailboxes_changed(connection: Connection, ids: Collection[str]) -> None
         )
 
 
-def delete_superseded_messages(connection: Connection, mailbox_id: str, newest: dict[str, int]) -> None:
+def delete_superseded_messages(sql: Statements, mailbox_id: str, newest: dict[str, int]) -> None:
     """Delete messages superseded by a newer one with the same key.
 
     `newest` maps each key to the sequence number to keep.
     """
     if not newest:
         return
-    # Filter only on the key index's columns, or a planner without statistics might choose another index.
-    conditions = (messages.c.mailbox_id == mailbox_id, in_values(connection, messages.c.key, newest))
-    keyed_rows = connection.execute(select(messages.c.id, messages.c.seq, messages.c.key).where(*conditions)).all()
-    rows = [row for row in keyed_rows if row.seq is not None and row.seq < newest[row.key]]
-    delete_message_rows(connection, mailbox_id, [row.id for row in rows], [row.seq for row in rows])
+    keyed = sql.execute(_SELECT_BY_KEYS, box=mailbox_id, keys=sorted(newest))()
+    delete_message_rows(sql, mailbox_id, [row.id for row in keyed if row.seq is not None and row.seq < newest[row.key]])

@@ -2,35 +2,41 @@
 
 Sessions are locked first, then mailboxes, each in ID order. The senders' sessions are included so that they can receive
 failure events. Sequence numbers are assigned under the mailbox's lock, so they have no gaps and follow commit order.
+
+A batch without messages to agents needs only constant statements. For one mailbox, it takes two round trips.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any
 
-from sqlalchemy import Connection, insert, select, text, update
+from sqlalchemy import Insert, bindparam, insert, select, text, update
 
-from oah.adapters.sql.columns import in_values, value_rows
-from oah.adapters.sql.db.rows import session_from_row
+from oah.adapters.sql.columns import is_among
+from oah.adapters.sql.db.constant import Rows, Statement, build_upsert
+from oah.adapters.sql.db.rows import session_from_row, to_datetime
+from oah.adapters.sql.db.statements import Statements
 from oah.adapters.sql.db.text import is_storable
-from oah.adapters.sql.db.transaction import Repository, Transaction
+from oah.adapters.sql.db.transaction import HotTransaction, Repository, Transaction
 from oah.adapters.sql.messaging.agent_enqueue import queue_for_agent
 from oah.adapters.sql.messaging.agent_transitions import create_session_mailbox
 from oah.adapters.sql.messaging.rows import (
+    MAILBOX_COLUMNS,
     TOMBSTONE_SEPARATOR,
     delete_message_rows,
     delete_superseded_messages,
     is_unexpired,
-    lock_mailboxes,
     mailbox_expired_error,
+    mailbox_from_row,
     mailbox_not_found_error,
-    read_database_time,
 )
 from oah.adapters.sql.schema.messaging import HAS_EXPIRY, mailboxes, message_keys, messages
-from oah.core.model.ids import MailboxId, MessageId, SessionId
+from oah.core.model.ids import MessageId, SessionId
 from oah.core.model.messaging.mailbox import SESSION_PREFIX, Mailbox
 from oah.errors import InvalidRequest, LimitReached, RequestError
 from oah.ports.store.messaging.mailboxes import NewMessage, SendReceipt
@@ -38,6 +44,33 @@ from oah.ports.store.types import SubmitLimits
 
 MailboxKey = tuple[str, str]
 """A mailbox's workspace ID and address."""
+
+
+def _build_key_upsert(dialect: str) -> Insert:
+    statement = build_upsert(dialect, message_keys)
+    changed = {name: statement.excluded[name] for name in ("message_id", "seq", "until")}
+    return statement.on_conflict_do_update(index_elements=["mailbox_id", "dedup_key"], set_=changed)
+
+
+_NAMED = mailboxes.alias("named")
+_ID_OF_ADDRESS = select(_NAMED.c.id).filter_by(workspace_id=bindparam("workspace"), address=bindparam("name"))
+_LOCKED = select(*MAILBOX_COLUMNS).with_for_update(key_share=True)
+_FIND_ID = Statement(_ID_OF_ADDRESS)
+_LOCK_BY_ADDRESS = Statement(_LOCKED.where(mailboxes.c.id == _ID_OF_ADDRESS.scalar_subquery()))
+_LOCK_BY_IDS = Statement(_LOCKED.where(is_among(mailboxes.c.id, "ids")).order_by(mailboxes.c.id))
+_SELECT_KEYS = Statement(
+    select(message_keys).filter_by(mailbox_id=bindparam("box")).where(is_among(message_keys.c.dedup_key, "keys"))
+)
+_SELECT_EXPIRED = Statement(
+    select(messages.c.id).where(
+        messages.c.mailbox_id == bindparam("box"), messages.c.expires_at <= bindparam("at"), text(HAS_EXPIRY)
+    )
+)
+_INSERT_MESSAGE = Statement(insert(messages).inline())
+_UPSERT_KEY = Statement(_build_key_upsert)
+_COUNT_MESSAGES = Statement(
+    update(mailboxes).filter_by(id=bindparam("box")).values(messages=mailboxes.c.messages + bindparam("count"))
+)
 
 
 @dataclass(slots=True)
@@ -62,12 +95,7 @@ class _PendingWrites:
     keys: list[dict[str, Any]] = field(default_factory=list)
 
 
-@dataclass(frozen=True, slots=True)
-class _AgentLimits:
-    """The limits on messages for agents."""
-
-    session_messages: int
-    admission: SubmitLimits
+_SendToAgent = Callable[[NewMessage, _LockedMailbox, datetime], SendReceipt]
 
 
 class MessageSendRepository(Repository):
@@ -76,28 +104,58 @@ class MessageSendRepository(Repository):
     def send_messages(
         self, messages_: Sequence[NewMessage], *, session_messages: int = 256, limits: SubmitLimits | None = None
     ) -> list[SendReceipt | RequestError]:
-        if not messages_:
-            return []
-        with self._transaction(_collect_session_ids(messages_)) as transaction:
-            connection = transaction.connection
-            self._database.prefer_index_scans(connection)
-            valid = [each for each in messages_ if _find_text_error(each) is None]
-            boxes, refused = _lock_target_mailboxes(transaction, valid, session_messages)
-            writes = _PendingWrites(read_database_time(connection))
-            _load_dedup_keys(connection, valid, boxes, writes.at)
-            agent_limits = _AgentLimits(session_messages, limits or SubmitLimits())
-            results = [
-                _find_text_error(each) or _send(transaction, each, boxes, refused, writes, agent_limits)
-                for each in messages_
-            ]
-            _flush_writes(transaction, boxes, writes)
-        return results
+        valid = [each for each in messages_ if _find_text_error(each) is None]
+        results = iter(self._send_valid(valid, session_messages, limits or SubmitLimits()) if valid else ())
+        return [_find_text_error(each) or next(results) for each in messages_]
+
+    def _send_valid(
+        self, messages_: Sequence[NewMessage], session_messages: int, limits: SubmitLimits
+    ) -> list[SendReceipt | RequestError]:
+        names = {_mailbox_key(each) for each in messages_}
+        session_ids = _collect_session_ids(messages_)
+        if not session_ids:
+            with self._hot_transaction(()) as hot:
+                return _send_batch(hot, messages_, names, to_agent=None)
+        with self._transaction(session_ids) as transaction:
+            self._database.prefer_index_scans(transaction.connection)
+            for name in sorted(names):
+                if name[1].startswith(SESSION_PREFIX) and not _ensure_session_mailbox(
+                    transaction, name, session_messages
+                ):
+                    names.remove(name)
+            to_agent = partial(_send_to_agent, transaction, session_messages=session_messages, limits=limits)
+            return _send_batch(transaction, messages_, names, to_agent=to_agent)
+
+
+def _send_batch(
+    transaction: HotTransaction,
+    messages_: Sequence[NewMessage],
+    names: Collection[MailboxKey],
+    *,
+    to_agent: _SendToAgent | None,
+) -> list[SendReceipt | RequestError]:
+    """Lock the mailboxes in `names` and store their messages. Those for other addresses are not found."""
+    sql = transaction.hot
+    locked = _lock_mailboxes(sql, names)
+    writes = _PendingWrites(transaction.read_time())
+    boxes: dict[MailboxKey, _LockedMailbox] = {}
+    refused: dict[MailboxKey, RequestError] = {}
+    for mailbox in map(mailbox_from_row, locked()):
+        name = (mailbox.workspace_id, mailbox.address.partition(TOMBSTONE_SEPARATOR)[0])
+        if is_unexpired(mailbox, writes.at):
+            boxes[name] = _LockedMailbox(mailbox, mailbox.last_seq, mailbox.messages)
+        else:
+            refused[name] = mailbox_expired_error(name[1])
+    _load_dedup_keys(sql, messages_, boxes, writes.at)
+    results = [_send(sql, each, boxes, refused, writes, to_agent) for each in messages_]
+    _flush_writes(sql, boxes, writes)
+    return results
 
 
 def _collect_session_ids(messages_: Sequence[NewMessage]) -> set[SessionId]:
     found: set[SessionId] = set()
     for each in messages_:
-        if each.address.startswith(SESSION_PREFIX) and is_storable(each.address):
+        if each.address.startswith(SESSION_PREFIX):
             found.add(SessionId(each.address))
             if each.for_agent is not None and each.for_agent.sender.session_id is not None:
                 found.add(each.for_agent.sender.session_id)
@@ -115,45 +173,12 @@ def _mailbox_key(message: NewMessage) -> MailboxKey:
     return message.workspace_id, message.address
 
 
-def _lock_target_mailboxes(
-    transaction: Transaction, messages_: Sequence[NewMessage], session_messages: int
-) -> tuple[dict[MailboxKey, _LockedMailbox], dict[MailboxKey, RequestError]]:
-    """Lock the target mailboxes and return them, along with errors for unavailable ones."""
-    names = {_mailbox_key(each) for each in messages_}
-    refused: dict[MailboxKey, RequestError] = {}
-    for name in sorted(names):
-        if name[1].startswith(SESSION_PREFIX) and not _ensure_session_mailbox(transaction, name, session_messages):
-            refused[name] = mailbox_not_found_error(name[1])
-    names -= refused.keys()
-    if not names:
-        return {}, refused
-    connection = transaction.connection
-    ids: list[str] = []
-    for workspace_id in sorted({name[0] for name in names}):
-        addresses = {name[1] for name in names if name[0] == workspace_id}
-        ids += _find_mailbox_ids(connection, workspace_id, addresses)
-    found = lock_mailboxes(connection, ids).values()
-    boxes: dict[MailboxKey, _LockedMailbox] = {}
-    at = read_database_time(connection)
-    for mailbox in found:
-        name = (mailbox.workspace_id, mailbox.address.partition(TOMBSTONE_SEPARATOR)[0])
-        if is_unexpired(mailbox, at):
-            boxes[name] = _LockedMailbox(mailbox, mailbox.last_seq, mailbox.messages)
-        else:
-            refused[name] = mailbox_expired_error(name[1])
-    return boxes, refused
-
-
-def _find_mailbox_ids(connection: Connection, workspace_id: str, addresses: set[str]) -> list[str]:
-    """Return the IDs of a workspace's mailboxes with these addresses.
-
-    Each address has its own subquery. For an IN list, PostgreSQL 13 and 14 may read all mailboxes of the workspace.
-    """
-    wanted = value_rows(connection, mailboxes.c.address, addresses)
-    lookup = select(mailboxes.c.id).where(
-        mailboxes.c.workspace_id == workspace_id, mailboxes.c.address == wanted.c.value
-    )
-    return list(filter(None, connection.execute(select(lookup.scalar_subquery()).select_from(wanted)).scalars()))
+def _lock_mailboxes(sql: Statements, names: Collection[MailboxKey]) -> Rows:
+    """Lock the mailboxes at these addresses in ID order, including expired ones."""
+    addresses = [{"workspace": workspace_id, "name": address} for workspace_id, address in names]
+    if len(addresses) <= 1:
+        return sql.execute_many(_LOCK_BY_ADDRESS, addresses)
+    return sql.execute(_LOCK_BY_IDS, ids=[row.id for row in sql.execute_many(_FIND_ID, addresses)()])
 
 
 def _ensure_session_mailbox(transaction: Transaction, name: MailboxKey, session_messages: int) -> bool:
@@ -167,7 +192,7 @@ def _ensure_session_mailbox(transaction: Transaction, name: MailboxKey, session_
 
 
 def _load_dedup_keys(
-    connection: Connection, messages_: Sequence[NewMessage], boxes: dict[MailboxKey, _LockedMailbox], at: datetime
+    sql: Statements, messages_: Sequence[NewMessage], boxes: dict[MailboxKey, _LockedMailbox], at: datetime
 ) -> None:
     """Load earlier results for deduplication keys that are still within their window."""
     keys_by_mailbox: dict[str, set[str]] = {}
@@ -175,10 +200,10 @@ def _load_dedup_keys(
         if each.dedup_key is not None and _mailbox_key(each) in boxes:
             keys_by_mailbox.setdefault(boxes[_mailbox_key(each)].mailbox.id, set()).add(each.dedup_key)
     by_id = {box.mailbox.id: box for box in boxes.values()}
-    for mailbox_id, keys in keys_by_mailbox.items():
-        conditions = (message_keys.c.mailbox_id == mailbox_id, in_values(connection, message_keys.c.dedup_key, keys))
-        for row in connection.execute(select(message_keys).where(*conditions, message_keys.c.until > at)):
-            box = by_id[MailboxId(mailbox_id)]
+    wanted = [{"box": mailbox_id, "keys": sorted(keys)} for mailbox_id, keys in keys_by_mailbox.items()]
+    for row in sql.execute_many(_SELECT_KEYS, wanted)():
+        if to_datetime(row.until) > at:
+            box = by_id[row.mailbox_id]
             box.known[row.dedup_key] = _build_send_result(box, MessageId(row.message_id), row.seq, duplicate=True)
 
 
@@ -188,12 +213,12 @@ def _build_send_result(box: _LockedMailbox, message_id: MessageId, seq: int | No
 
 
 def _send(
-    transaction: Transaction,
+    sql: Statements,
     message: NewMessage,
     boxes: dict[MailboxKey, _LockedMailbox],
     refused: dict[MailboxKey, RequestError],
     writes: _PendingWrites,
-    limits: _AgentLimits,
+    to_agent: _SendToAgent | None,
 ) -> SendReceipt | RequestError:
     box = boxes.get(_mailbox_key(message))
     if box is None:
@@ -202,9 +227,10 @@ def _send(
         return box.known[message.dedup_key]
     try:
         if box.mailbox.session_id is not None:
-            sent = _send_to_agent(transaction, message, box, writes.at, limits)
+            assert to_agent is not None  # Such an address is a session's ID.
+            sent = to_agent(message, box, writes.at)
         else:
-            _require_capacity(transaction.connection, box, writes.at)
+            _require_capacity(sql, box, writes.at)
             writes.rows.append(_build_message_row(message, box, writes.at))
             too_late = message.delay is not None and not is_unexpired(box.mailbox, writes.at + message.delay)
             sent = _build_send_result(box, message.id, _allocate_seq(box, message), due_after_expiry=too_late)
@@ -220,16 +246,22 @@ def _send(
 
 
 def _send_to_agent(
-    transaction: Transaction, message: NewMessage, box: _LockedMailbox, at: datetime, limits: _AgentLimits
+    transaction: Transaction,
+    message: NewMessage,
+    box: _LockedMailbox,
+    at: datetime,
+    *,
+    session_messages: int,
+    limits: SubmitLimits,
 ) -> SendReceipt:
     """Insert a message and queue it for the agent, in a savepoint that is rolled back on error."""
-    mailbox = replace(box.mailbox, max_messages=limits.session_messages)
+    mailbox = replace(box.mailbox, max_messages=session_messages)
     savepoint = transaction.savepoint()
     before = box.last_seq
     try:
         transaction.connection.execute(insert(messages).values(**_build_message_row(message, box, at)))
         seq = _allocate_seq(box, message)
-        queued = queue_for_agent(transaction, mailbox, message, message.for_agent, seq=seq, limits=limits.admission)
+        queued = queue_for_agent(transaction, mailbox, message, message.for_agent, seq=seq, limits=limits)
     except BaseException:
         savepoint.rollback()
         box.last_seq = before
@@ -268,16 +300,13 @@ def _build_message_row(message: NewMessage, box: _LockedMailbox, at: datetime) -
     }
 
 
-def _require_capacity(connection: Connection, box: _LockedMailbox, at: datetime) -> None:
+def _require_capacity(sql: Statements, box: _LockedMailbox, at: datetime) -> None:
     """Raise `LimitReached` if the mailbox is still full after deleting its expired messages."""
     mailbox = box.mailbox
     if box.count < mailbox.max_messages:
         return
-    expired_query = select(messages.c.id, messages.c.seq).where(
-        messages.c.mailbox_id == mailbox.id, messages.c.expires_at <= at, text(HAS_EXPIRY)
-    )
-    rows = connection.execute(expired_query).all()
-    box.count -= delete_message_rows(connection, mailbox.id, [row.id for row in rows], [row.seq for row in rows])
+    expired = sql.execute(_SELECT_EXPIRED, box=mailbox.id, at=at)()
+    box.count -= delete_message_rows(sql, mailbox.id, [row.id for row in expired])
     if box.count >= mailbox.max_messages:
         raise LimitReached(
             f"mailbox {mailbox.address} has reached its limit of {mailbox.max_messages} messages",
@@ -286,27 +315,12 @@ def _require_capacity(connection: Connection, box: _LockedMailbox, at: datetime)
         )
 
 
-def _flush_writes(transaction: Transaction, boxes: dict[MailboxKey, _LockedMailbox], writes: _PendingWrites) -> None:
-    connection = transaction.connection
-    if writes.rows:
-        connection.execute(insert(messages), writes.rows)
-    by_id = {box.mailbox.id: box for box in boxes.values()}
-    added: dict[str, int] = {}
-    for row in writes.rows:
-        added[row["mailbox_id"]] = added.get(row["mailbox_id"], 0) + 1
-    for name, box in sorted(by_id.items()):
-        if box.last_seq != box.mailbox.last_seq or name in added:
-            connection.execute(
-                update(mailboxes)
-                .where(mailboxes.c.id == name)
-                .values(last_seq=box.last_seq, messages=mailboxes.c.messages + added.get(name, 0))
-            )
-        delete_superseded_messages(connection, name, box.newest)
-    for key in sorted(writes.keys, key=lambda each: (each["mailbox_id"], each["dedup_key"])):
-        statement = transaction.upsert(message_keys).values(**key)
-        connection.execute(
-            statement.on_conflict_do_update(
-                index_elements=["mailbox_id", "dedup_key"],
-                set_={name: statement.excluded[name] for name in ("message_id", "seq", "until")},
-            )
-        )
+def _flush_writes(sql: Statements, boxes: dict[MailboxKey, _LockedMailbox], writes: _PendingWrites) -> None:
+    sql.execute_many(_INSERT_MESSAGE, writes.rows)
+    added = Counter(row["mailbox_id"] for row in writes.rows)
+    for box in boxes.values():
+        mailbox = box.mailbox
+        if box.last_seq != mailbox.last_seq or mailbox.id in added:
+            sql.execute(_COUNT_MESSAGES, box=mailbox.id, last_seq=box.last_seq, count=added[mailbox.id])
+        delete_superseded_messages(sql, mailbox.id, box.newest)
+    sql.execute_many(_UPSERT_KEY, sorted(writes.keys, key=lambda each: (each["mailbox_id"], each["dedup_key"])))

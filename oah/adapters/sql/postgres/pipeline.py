@@ -136,6 +136,8 @@ def _number_placeholders(statement: str) -> tuple[bytes, tuple[str, ...]]:
 
 
 def _literal(value: object) -> str:
+    if isinstance(value, bytes):
+        return "\\x" + value.hex()
     text = _array_literal(value) if isinstance(value, (list, tuple)) else str(value)
     if "\0" in text:  # libpq would cut the value there.
         raise psycopg.DataError("PostgreSQL text fields cannot contain NUL characters")

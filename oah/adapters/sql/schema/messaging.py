@@ -60,6 +60,16 @@ mailbox_counters = Table(
     Column("mailboxes", BigInteger, nullable=False, server_default="0"),
 )
 
+# The last message number of each public address whose mailbox has ended.
+mailbox_numbers = Table(
+    "mailbox_numbers",
+    metadata,
+    Column("workspace_id", Text, nullable=False),
+    Column("address", Text, nullable=False),
+    Column("last_seq", BigInteger, nullable=False),
+    PrimaryKeyConstraint("workspace_id", "address"),
+)
+
 # `seq` is null while a message is delayed. Once `settled_at` is set, only traces read the row. Settled messages of
 # sessions are retained for a while; those of other mailboxes are deleted.
 messages = Table(

@@ -7,7 +7,7 @@ few runs its concurrent handlers one after another. Only the acknowledgements sh
 |---|---|
 | Handles one message at a time | About two seconds of its work |
 | Finishes several messages in the time that one takes | A multiple of that number |
-| Finishes messages out of order | The maximum |
+| Finishes messages out of order, or reports progress on a later one | The maximum |
 | Has been silent for longer than its group's handlers take | Twice what it holds, if it answers a ping |
 
 All times are in monotonic seconds.
@@ -44,16 +44,25 @@ class Pace:
         return max(MIN_PATIENCE_SECONDS, 2 * self.slowest)
 
 
+@dataclass(slots=True)
+class Held:
+    """An unacknowledged message. Its deadline counts from `active_at`."""
+
+    lease_id: str
+    delivered_at: float
+    active_at: float
+
+
 class MemberWindow:
     """The messages that one member holds, by number.
 
     Attributes:
-        waiting: The time of each delivery, oldest first. A sequential handler has started only the first message.
+        waiting: The deliveries, oldest first. A sequential handler has started only the first message.
     """
 
     def __init__(self, pace: Pace) -> None:
-        self.waiting: dict[int, float] = {}
-        self._overtaken: dict[int, float] = {}
+        self.waiting: dict[int, Held] = {}
+        self._overtaken: dict[int, Held] = {}
         """Messages that were delivered before an acknowledged one. Their handlers have failed, or run concurrently."""
         self._pace = pace
         self._size = pace.window
@@ -81,30 +90,36 @@ class MemberWindow:
         """Whether the member may be one that never acknowledges."""
         return self._opened > 0
 
-    def holds(self, seq: int) -> bool:
-        """Return whether the member has received a message and not acknowledged it."""
-        return seq in self.waiting or seq in self._overtaken
+    def find_batch_room(self, now: float) -> int:
+        """Return the room, unless the member is so fast that a larger batch is about to fit."""
+        return self.room if 2 * self.room >= self._count_answers(since=now - 1) else 0
 
-    def hold(self, seq: int, now: float, *, is_suspect: bool = False) -> None:
+    def holds(self, seq: int, lease_id: str | None = None) -> bool:
+        """Return whether the member has received a message, under this lease or any, and not acknowledged it."""
+        held = self.waiting.get(seq) or self._overtaken.get(seq)
+        return held is not None and lease_id in (None, held.lease_id)
+
+    def hold(self, seq: int, now: float, *, lease_id: str = "", is_suspect: bool = False) -> None:
         """Record a delivery. No message follows a suspect, so that another crash is charged to the right one."""
         self._overtaken.pop(seq, None)
         self.waiting.pop(seq, None)
         if not self.waiting:
             self._quiet_since = now
-        self.waiting[seq] = now
+        self.waiting[seq] = Held(lease_id, delivered_at=now, active_at=now)
         self._suspect = seq if is_suspect else None
         _trim(self.waiting)
 
     def acknowledge(self, seq: int, now: float) -> None:
-        """Record that the member has finished a message, and adjust the window."""
+        """Record that the member has finished or returned a message, and adjust the window."""
         if seq in self._overtaken:
             self._is_concurrent = True
-            delivered_at = self._overtaken.pop(seq)
+            delivered_at = self._overtaken.pop(seq).delivered_at
         elif seq in self.waiting:
             while (first := next(iter(self.waiting))) != seq:
                 self._overtaken[first] = self.waiting.pop(first)
+                self._overtaken[first].active_at = now
             _trim(self._overtaken)
-            delivered_at = self.waiting.pop(seq)
+            delivered_at = self._take_first(now)[1].delivered_at
         else:
             return
         pace = self._pace
@@ -114,6 +129,25 @@ class MemberWindow:
         self._answers.append(now)
         self._opened = 0
         self._size = pace.window = self._choose_size(now - delivered_at, now)
+
+    def report_progress(self, seq: int, now: float) -> None:
+        """Restart a message's deadline. The report also shows that the member acknowledges its messages."""
+        held = self.waiting.get(seq) or self._overtaken.get(seq)
+        if held is None:
+            return
+        if seq != next(iter(self.waiting), None):
+            self._is_concurrent = True
+            self._size = MAX_WINDOW
+        self._pace.slowest = max(self._pace.slowest, now - held.active_at)
+        held.active_at = self._pace.acknowledged_at = self._quiet_since = now
+
+    def take_overdue(self, now: float, deadline: float) -> dict[int, Held]:
+        """Remove the started messages that have been inactive for `deadline` seconds, and return them."""
+        late = [seq for seq, held in self._overtaken.items() if now - held.active_at >= deadline]
+        overdue = {seq: self._overtaken.pop(seq) for seq in late}
+        if self.waiting and now - next(iter(self.waiting.values())).active_at >= deadline:
+            overdue.update([self._take_first(now)])
+        return overdue
 
     def is_stalled(self, now: float) -> bool:
         """Return whether the window has been full for longer than the group's handlers take."""
@@ -133,6 +167,14 @@ class MemberWindow:
         self._opened = 0
         return waiting
 
+    def _take_first(self, now: float) -> tuple[int, Held]:
+        """Remove the first waiting message. A sequential handler starts the next one only now."""
+        seq = next(iter(self.waiting))
+        held = self.waiting.pop(seq)
+        if self.waiting:
+            next(iter(self.waiting.values())).active_at = now
+        return seq, held
+
     def _choose_size(self, seconds: float, now: float) -> int:
         """Return the window after a message that was acknowledged `seconds` after its delivery."""
         if self._is_concurrent:
@@ -147,6 +189,6 @@ class MemberWindow:
         return len(self._answers) - bisect_left(self._answers, since)
 
 
-def _trim(messages: dict[int, float]) -> None:
+def _trim(messages: dict[int, Held]) -> None:
     while len(messages) > MAX_TRACKED:
         del messages[next(iter(messages))]

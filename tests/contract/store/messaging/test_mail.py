@@ -77,6 +77,22 @@ def test_recreated_mailbox_is_empty(mail: MailDriver) -> None:
     assert (mail.rows("mailboxes"), mail.rows("messages"), mail.rows("message_keys")) == (1, 1, 1)
 
 
+@pytest.mark.parametrize("is_swept", [False, True])
+@pytest.mark.parametrize("ending", ["expired", "deleted"])
+def test_address_never_reuses_a_message_number(mail: MailDriver, ending: str, is_swept: bool) -> None:
+    numbers = []
+    for count in (2, 0, 1, 1):
+        mail.box("a.b", ttl=MINUTE)
+        numbers += [mail.send(to="a.b").seq for _ in range(count)]
+        if ending == "deleted":
+            mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "a.b")
+        mail.pass_time(2 * MINUTE)
+        if is_swept:
+            mail.store.message_expiry.sweep_mailboxes()
+    mail.box("other")
+    assert (numbers, mail.send(to="other").seq) == ([1, 2, 3, 4], 1)
+
+
 def test_a_mailbox_deleted_is_gone_at_once_and_its_name_is_free(mail: MailDriver) -> None:
     box = mail.box("a.b")
     mail.send("x", to="a.b")

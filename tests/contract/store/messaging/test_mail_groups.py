@@ -271,7 +271,7 @@ def test_redrive_requires_mailbox_with_same_address(mail: MailDriver) -> None:
     mail.send("first")
     [done] = mail.store.dead_letters.redrive_chunk([letter.id], DEFAULT_WORKSPACE, by="ops")
     assert done.code is None
-    assert [(each.id, each.seq) for each in mail.ready(new)][1] == (bad.message.id, 2)
+    assert [(each.id, each.seq) for each in mail.ready(new)][1] == (bad.message.id, 3)
 
 
 def test_redrive_moves_message_out_of_deleted_mailbox(mail: MailDriver) -> None:
@@ -390,6 +390,18 @@ def test_finished_message_stays_until_every_group_has_finished_it(mail: MailDriv
     assert [finish(box, "billing", seq) for seq in (1, 1, 3, 9)] == [True, False, None, None]
     assert [finish(box, group, 1) for group in ("unknown", "shipping", "shipping")] == [None, True, None]
     assert finish(MailboxId("mbx_gone"), "billing", 2) is None
+
+
+def test_batch_finishes_the_groups_own_messages_of_every_priority(mail: MailDriver) -> None:
+    box = filled(mail, 3)
+    mail.send("4", priority=Priority.URGENT)
+    finish = mail.store.queue_groups.finish_messages
+    mail.lease(box, "billing", limit=3)
+    mail.lease(box, "shipping", limit=2)
+    assert (finish(box, "billing", [1, 2, 3, 4, 9]), finish(box, "billing", [1])) == ({1, 2, 4}, set())
+    assert mail.texts(box) == ["4", "1", "2", "3"]
+    assert (finish(box, "shipping", [1, 2, 4]), mail.texts(box)) == ({1, 4}, ["2", "3"])
+    mail.audit()
 
 
 def test_only_the_first_waiting_message_of_a_departed_member_uses_an_attempt(mail: MailDriver) -> None:

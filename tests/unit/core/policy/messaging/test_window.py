@@ -108,3 +108,19 @@ def test_memory_is_bounded_for_a_member_that_never_acknowledges(monkeypatch):
     for seq in range(5):
         member.hold(seq, 0)
     assert member.release() == [2, 3, 4]
+
+
+def test_deadline_starts_when_the_earlier_messages_are_answered():
+    member = MemberWindow(Pace(window=4))
+    fill(member, 0)
+    member.acknowledge(1, 8)
+    member.report_progress(2, 15)
+    assert [list(member.take_overdue(now, 10)) for now in (17, 18, 24, 25, 34, 35)] == [[], [0], [], [2], [], [3]]
+
+
+@pytest.mark.parametrize(("seq", "room"), [(0, 0), (1, window.MAX_WINDOW - 4)])
+def test_progress_keeps_the_window_shut_unless_it_shows_concurrent_handlers(seq, room):
+    member = MemberWindow(Pace(window=4))
+    fill(member, 0)
+    member.report_progress(seq, 5)
+    assert (member.room, member.is_stalled(10)) == (room, False)
