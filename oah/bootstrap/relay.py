@@ -77,8 +77,6 @@ def build_relay(resources: ProcessResources) -> list[Loop]:
         relay.expire_overdue,
         Periodic(lambda: report_backlog(store, telemetry), timedelta(seconds=10), clock),
     ]
-    if idle := timedelta(days=settings.bus.idle_route_days):
-        steps.append(Periodic(lambda: store.close_idle_routes(idle), min(idle, timedelta(minutes=10)), clock))
     subscriptions = {
         delivery_stream(AGENTS): Subscription(runtime.inbox, runtime.admit),
         RESPONSE_STREAM: Subscription(relay.inbox, relay.admit),

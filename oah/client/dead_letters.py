@@ -67,6 +67,7 @@ class DeadLetterCalls(ClientBase):
         since: datetime | None = None,
         dry_run: bool = False,
         dry_run_id: str | None = None,
+        force: bool = False,
     ) -> documents.DeadLetterResult:
         """Send dead letters for processing again.
 
@@ -79,6 +80,7 @@ class DeadLetterCalls(ClientBase):
             since: Only include failures since this time.
             dry_run: Preview the result without changing anything.
             dry_run_id: Act only on the items that this dry run has listed. `unlisted` counts the other matches.
+            force: Also requeue the runs whose bus requests have their final responses.
 
         Returns:
             `items` (each with `id`, `outcome`, `run_id` and `error`), `done`, `failed` and `more`. Large requests
@@ -86,7 +88,7 @@ class DeadLetterCalls(ClientBase):
         """
         filters = _build_filter(workspace, kind, session, code, since, None)
         body = {"ids": list(map(id_of, ids))} if ids is not None else {"filter": with_ids(filters, "session")}
-        body |= omit_none(dry_run_id=dry_run_id)
+        body |= omit_none(dry_run_id=dry_run_id, force=force or None)
         return self._fetch(
             documents.DeadLetterResult, "POST", "/v1/dead-letters/redrive", body={**body, "dry_run": dry_run}, once=True
         )

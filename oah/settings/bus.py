@@ -22,7 +22,7 @@ class BusSettings(Section):
     max_retries: int = Field(default=5, ge=0)
     """Retries of a message that the broker refuses, before it goes to the DLQ. An outage uses none."""
     idle_route_days: float = Field(default=7, ge=0, le=36_500)
-    """Time without a run after which a route's session is closed. 0 keeps sessions open."""
+    """Time without a run after which the controller closes a route's session that holds no work. 0 closes none."""
     lease_seconds: float = Field(default=10, gt=0, le=3600)
     """Time after which another relay takes over a batch from a relay that died while publishing it."""
     host: str = "127.0.0.1"

@@ -21,7 +21,7 @@ class BusTraceStep(TypedDict):
     at: Annotated[Timestamp, "Time at which the row was created."]
     role: Annotated[Literal["relay", "runtime"], "Participant that owns the row."]
     box: Annotated[Literal["inbox", "outbox"], "Whether the message was received or sent."]
-    kind: Annotated[Literal["request", "cancel", "response", "register", "poison"], "Kind of message."]
+    kind: Annotated[Literal["request", "cancel", "response", "register", "progress", "poison"], "Kind of message."]
     state: Annotated[str, "Outbox or inbox state."]
     message_id: Annotated[str, "ID of the message on this hop."]
     request_id: Annotated[str, "ID of the request."]

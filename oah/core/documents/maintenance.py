@@ -71,6 +71,9 @@ class RequeueCause(TypedDict):
     agent: Annotated[str, "Name of the agent profile."]
     runs: Annotated[int, "Number of runs."]
     closed: NotRequired[Annotated[int, "How many of them cannot be requeued, because their sessions are closed."]]
+    answered: NotRequired[
+        Annotated[int, "How many of the others need `force`, because their bus requests are answered."]
+    ]
     reason: NotRequired[Annotated[str | None, "Reason of the recovery that failed or quarantined them."]]
 
 

@@ -18,6 +18,7 @@ from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict
 from oah.services.maintenance.shared_base_collection import collect_base, list_expired_bases
 from tests.support import eventually
+from tests.support.harnesses.store_driver import RawDatabase
 
 pytestmark = pytest.mark.expensive
 
@@ -260,6 +261,18 @@ def test_large_attachment_keeps_a_session_open_only_if_the_agent_has_edited_it(s
         site.agent.will(script)
         assert site.run(attachments=[b"x" * 1_000_000])["code"] is None
     assert drain_and_decide(site, storage) == {"ses_1": None, "ses_2": "has_files"}
+
+
+def test_idle_route_is_closed_only_if_it_has_no_files(site, storage, command, sqlite_url):
+    for script in (":", "echo > file", ":"):
+        start_session(site, script, repository=None)
+    for name in ("ses_1", "ses_2"):
+        RawDatabase(sqlite_url).query("INSERT INTO bus_routes VALUES (?, 'shell', 'default', ?)", name, name)
+    site.worker.drain()
+    eventually(lambda: "busy" not in decide(storage, dry_run=True).values())
+    assert json.loads(command("db prune").stdout)["pruned"]["idle_routes"] == 0
+    assert json.loads(command("db prune", OAH_BUS__IDLE_ROUTE_DAYS="1e-10").stdout)["pruned"]["idle_routes"] == 1
+    assert [site.client.session(f"ses_{number}")["state"] for number in (1, 2, 3)] == ["closed", "open", "open"]
 
 
 def test_closed_session_explains_its_refusals(site, storage, command):

@@ -204,8 +204,8 @@ class SqlInbox:
     def _load_positions(self, connection: Connection, arrivals: Mapping[_Identity, Arrival]) -> dict[_Identity, int]:
         """Return the last stream position of each arrival that the inbox already has.
 
-        Two kinds of row are provisional. A locally created response is overwritten with the real one. A request that
-        was refused as unauthorized is deleted, so that its repeat counts as new.
+        Three kinds of row are provisional. A locally created response is overwritten with the real one. A progress
+        message, and a request that was refused as unauthorized, are deleted, so that the next one counts as new.
 
         The response or cancellation of an erased request counts as known, so that its content is not stored again.
         """
@@ -223,10 +223,12 @@ class SqlInbox:
             if row.kind == MessageKind.RESPONSE and row.target == LOCAL:
                 self.update_rows(connection, [row.seq], frame=arrival.frame, target=arrival.target)
             is_new = arrival.position != row.position
-            if row.kind == MessageKind.REQUEST and row.error_code == Unauthorized.code and is_new:
-                request = {"correlation_id": row.correlation_id, "workspace_id": row.workspace_id, "owner": self._owner}
+            is_refused = row.kind == MessageKind.REQUEST and row.error_code == Unauthorized.code
+            if is_new and (is_refused or row.kind == MessageKind.PROGRESS):
+                match = {"correlation_id": row.correlation_id, "workspace_id": row.workspace_id, "owner": self._owner}
+                match |= {} if is_refused else {"kind": row.kind}
                 for table in (self._table, self._database.tables.outbox):
-                    connection.execute(delete(table).filter_by(**request))
+                    connection.execute(delete(table).filter_by(**match))
             else:
                 positions[identity] = row.position
         return positions

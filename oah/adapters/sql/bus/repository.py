@@ -6,21 +6,22 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
 from functools import cached_property
+from typing import Any
 
-from sqlalchemy import Connection, bindparam, exists, func, null, select, text, update
+from sqlalchemy import Connection, bindparam, case, func, null, select, text, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.bus.database import BusDatabase
 from oah.adapters.sql.bus.erasure import RequestEraser
+from oah.adapters.sql.bus.finality import RUN_PROGRESS, filter_answered
 from oah.adapters.sql.bus.inbox import WORKSPACE_LIMIT, SqlInbox
 from oah.adapters.sql.bus.operations import BusOperations, reset_dead_rows
 from oah.adapters.sql.bus.outbox import SqlOutbox, dead_letter_subject
-from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
+from oah.adapters.sql.columns import MICROSECOND, now
 from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.text import encode_json
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
-from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import BatchItem, SubmitBatch
 from oah.adapters.sql.schema.bus import bus_handlers, bus_routes, bus_tables
@@ -28,20 +29,32 @@ from oah.adapters.sql.schema.bus_messages import OPEN
 from oah.adapters.sql.schema.maintenance import DEAD, dead_letters
 from oah.adapters.sql.schema.runs import api_keys, runs, sessions
 from oah.core.model.ids import RunId, SessionId
-from oah.core.model.messaging.bus import AGENTS, BATCH_SIZE, MAX_PAYLOAD_BYTES, RELAY, InboxState
+from oah.core.model.messaging.bus import (
+    AGENTS,
+    BATCH_SIZE,
+    MAX_PAYLOAD_BYTES,
+    RELAY,
+    InboxState,
+    MessageKind,
+    ProgressState,
+)
+from oah.core.model.runs.run import RecoveryState
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.policy.messaging.bus import load_envelope
 from oah.core.policy.providers import person_budget
 from oah.errors import Conflict, Forbidden, OahError
 from oah.ports.store.maintenance.dead_letters import DeadLetterKind, DeadLetterState, NewDeadLetter
-from oah.ports.store.messaging.bus import BusStatus, EndedRun, InboxMessage, RouteKey, TraceStep
+from oah.ports.store.messaging.bus import BusStatus, EndedRun, InboxMessage, RequestProgress, RouteKey, TraceStep
 from oah.ports.store.types import AcceptedRun, NewRun, SubmitLimits
 from oah.ports.telemetry import Telemetry
 
-CLOSE_BATCH_SIZE = 100
 DEFERRAL = timedelta(seconds=1)
 _SESSION_REFUSALS = ("queue_full", "session_closed")
-_LIVE_STATUSES = ("queued", "running", "waiting_tool")
+_FINISHED = ProgressState.FINISHED.value
+_PROGRESS = func.coalesce(
+    select(RUN_PROGRESS).where(runs.c.id == bus_tables.inbox.c.target).scalar_subquery(), _FINISHED
+)
+"""The progress of a request in the built-in runtime's inbox that has had a run."""
 _LETTER_FIELDS = ("id", "workspace_id", "kind", "subject", "code", "reason", "payload", "payload_bytes", "attempts")
 
 
@@ -142,21 +155,6 @@ class BusRepository:
         with self._bus.read() as connection:
             return connection.execute(query.limit(1)).first() is not None
 
-    def close_idle_routes(self, idle: timedelta) -> int:
-        s, cutoff = sessions.c, now_plus_us(-(idle // MICROSECOND))
-        in_use = exists().where(runs.c.session_id == s.id, runs.c.ended_at.is_(None) | (runs.c.ended_at > cutoff))
-        is_idle = (s.state == SessionState.OPEN, s.held == 0, s.unsettled == 0, s.created_at <= cutoff, ~in_use)
-        with self._bus.read() as connection:
-            found = connection.scalars(select(s.id).join(bus_routes).where(*is_idle).limit(CLOSE_BATCH_SIZE)).all()
-        if not found:
-            return 0
-        with self._bus.write() as connection:
-            transaction = Transaction(self._database, connection, sorted(found))
-            found = connection.scalars(select(s.id).where(s.id.in_(found), *is_idle)).all()
-            for session_id in found:
-                transitions.close_session(transaction, session_id)
-        return len(found)
-
     def find_sessions(self, routes: Collection[RouteKey]) -> dict[RouteKey, SessionId]:
         with self._bus.snapshot() as (connection, _):
             return self._find_sessions(connection, routes)
@@ -218,26 +216,57 @@ class BusRepository:
 
     def ended_runs(self) -> list[EndedRun]:
         # The cost grows with open requests only.
-        c, run = bus_tables.inbox.c, runs.c
-        status = select(run.status).where(run.id == c.target).scalar_subquery()
+        c = bus_tables.inbox.c
         ended = select(c.seq, c.workspace_id, c.frame, c.target).where(
-            c.owner == AGENTS, OPEN, c.target.is_not(None), func.coalesce(status, "").not_in(_LIVE_STATUSES)
+            c.owner == AGENTS, OPEN, c.target.is_not(None), _PROGRESS == _FINISHED
         )
-        # One extra character lets the response detect truncation.
-        output = func.substr(func.coalesce(run.result, ""), 1, MAX_PAYLOAD_BYTES + 1)
         with self._bus.snapshot() as (connection, _):
             rows = connection.execute(ended.order_by(c.seq).limit(BATCH_SIZE)).all()
             if not rows:
                 return []
-            query = select(run.id, run.status, output, run.result_blob.is_not(None), run.error_code, run.error_message)
-            found = connection.execute(query.where(self._bus.among(run.id, [row.target for row in rows]))).all()
-        outcomes = {row[0]: tuple(row[1:]) for row in found}
+            found = self._read_outcomes(connection, [row.target for row in rows])
+        if overdue := {each.session_id for each in found.values() if each.recovery_state == RecoveryState.QUARANTINED}:
+            # A requeue that was allowed just before the limit holds its session's lock until it commits.
+            with self._bus.write() as connection:
+                Transaction(self._database, connection, sorted(overdue))
+                found = self._read_outcomes(connection, list(found))
         deleted = (None, "", False, "run_deleted", "retention deleted the run before its response was sent")
-        results = (
-            EndedRun(InboxMessage(row, workspace, load_envelope(frame), run_id), *outcomes.get(run_id, deleted))
+        return [
+            EndedRun(InboxMessage(row, workspace, load_envelope(frame), run_id), *found.get(run_id, deleted)[:5])
             for row, workspace, frame, run_id in rows
+            if run_id not in found or found[run_id].progress == _FINISHED
+        ]
+
+    def _read_outcomes(self, connection: Connection, run_ids: Collection[str]) -> dict[str, Any]:
+        """Return rows that begin with the outcome's fields of `EndedRun`."""
+        run = runs.c
+        # One extra character lets the response detect truncation.
+        output = func.substr(func.coalesce(run.result, ""), 1, MAX_PAYLOAD_BYTES + 1)
+        outcome = (run.status, output, run.result_blob.is_not(None), run.error_code, run.error_message)
+        query = select(*outcome, run.id, run.session_id, run.recovery_state, RUN_PROGRESS.label("progress"))
+        return {row.id: row for row in connection.execute(query.where(self._bus.among(run.id, run_ids)))}
+
+    def find_progress(self, request_ids: Collection[str]) -> dict[tuple[str, str], RequestProgress]:
+        c = bus_tables.inbox.c
+        state = case(
+            (c.finished_at.is_not(None), _FINISHED), (c.target.is_(None), ProgressState.QUEUED.value), else_=_PROGRESS
         )
-        return [result for result in results if result.status not in _LIVE_STATUSES]  # It may have been requeued.
+        query = select(c.workspace_id, c.correlation_id, state, c.target).where(
+            self._bus.among(c.correlation_id, request_ids), c.kind == MessageKind.REQUEST, c.owner == AGENTS
+        )
+        with self._bus.snapshot() as (connection, _):
+            return {
+                (row[0], row[1]): RequestProgress(ProgressState(row[2]), row[3]) for row in connection.execute(query)
+            }
+
+    def is_answered(self, run_id: RunId) -> bool:
+        with self._bus.snapshot() as (connection, _):
+            return bool(filter_answered(connection, [run_id]))
+
+    def follow_repetition(self, run_id: RunId, repeated: RunId) -> None:
+        inbox = bus_tables.inbox
+        with self._bus.locked(AGENTS) as (connection, _):
+            connection.execute(update(inbox).filter_by(owner=AGENTS, target=run_id).where(OPEN).values(target=repeated))
 
     def erase_route_requests(self, session_ids: Collection[SessionId], *, before: datetime) -> None:
         self._eraser.erase_route_requests(session_ids, before=before)

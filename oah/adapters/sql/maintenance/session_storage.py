@@ -140,13 +140,15 @@ class SessionStorageRepository(Repository):
             return {row.id: timedelta(days=row.idle_session_days) for row in rows}
 
     def find_idle(
-        self, age: timedelta, workspace_id: WorkspaceId | None, *, with_kept: bool = True
+        self, age: timedelta, workspace_id: WorkspaceId | None, *, with_kept: bool = True, only_routes: bool = False
     ) -> Iterator[IdleSession]:
         with self._database.read() as connection:
             cutoff = connection.execute(select(now_plus_us(-(age // MICROSECOND)))).scalar_one()
             conditions = [_IS_OPEN, sessions.c.created_at < cutoff]
             if workspace_id is not None:
                 conditions.append(sessions.c.workspace_id == workspace_id)
+            if only_routes:
+                conditions.append(sessions.c.id.in_(select(bus_routes.c.session_id)))
             remembered = _select_remembered(with_kept=with_kept).where(*conditions, idle_verdicts.c.last_at < cutoff)
             rows = connection.execute(remembered).all()
             is_remembered = exists().where(_VERDICT_IS_CURRENT)

@@ -108,6 +108,7 @@ def show(connection: Connection, /, letter: str, *, as_json: bool) -> None:
 @click.argument("letters", metavar="[DEAD_LETTER]...", nargs=-1)
 @_filter_options
 @click.option("--all", "everything", is_flag=True, help="Redrive all dead letters.")
+@click.option("--force", is_flag=True, help="Include runs whose bus requests have their final responses.")
 @click.option("--dry-run", is_flag=True, help="Show what would happen without changing anything.")
 @click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @json_option
@@ -121,6 +122,7 @@ def redrive(
     letters: tuple[str, ...],
     *,
     everything: bool,
+    force: bool,
     dry_run: bool,
     yes: bool,
     as_json: bool,
@@ -134,7 +136,7 @@ def redrive(
     client = connection.client
     if not (letters or dry_run or yes):
         selection["dry_run_id"] = _confirm("redrive", client.redrive(**selection, dry_run=True))
-    ctx.exit(_report(client.redrive(**selection, dry_run=dry_run), as_json=as_json))
+    ctx.exit(_report(client.redrive(**selection, dry_run=dry_run, force=force), as_json=as_json))
 
 
 @dead_letter.command()

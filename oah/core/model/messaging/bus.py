@@ -22,6 +22,10 @@ ERASED = "erased"
 """The error code of a request whose session was erased, and the placeholder for its route."""
 OUTAGE_CODES = ("bus_unavailable", "backpressure", "bus_forbidden")
 """Error codes that describe the broker and not the message."""
+QUARANTINE_PATIENCE = timedelta(hours=24)
+"""How long a request without a deadline waits for the requeue of its quarantined run."""
+REQUEST_ID_KEY = "bus_request_id"
+"""The key in a run's metadata that names its request."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -53,6 +57,8 @@ class MessageKind(StrEnum):
     CANCEL = "cancel"
     RESPONSE = "response"
     REGISTER = "register"
+    PROGRESS = "progress"
+    """A caller's question about a request, or the relay's answer. Each replaces the one before it."""
 
 
 class OutboxState(StrEnum):
@@ -86,6 +92,20 @@ class ResponseStatus(StrEnum):
     REJECTED = "rejected"
     DEAD_LETTERED = "dead_lettered"
     ERASED = "erased"
+
+
+class ProgressState(StrEnum):
+    """How far a request has come."""
+
+    QUEUED = "queued"
+    RUNNING = "running"
+    WAITING = "waiting"
+    """Its run waits for an answer, such as an approval."""
+    QUARANTINED = "quarantined"
+    FORWARDED = "forwarded"
+    """It was passed to a Python runtime, which reports no progress."""
+    FINISHED = "finished"
+    """Its response has arrived, or is on its way."""
 
 
 class Envelope(NamedTuple):

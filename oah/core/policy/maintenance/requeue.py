@@ -59,3 +59,12 @@ def require_attempt(run: Run, attempt: int | None) -> None:
     if attempt not in (None, run.attempt):
         message = f"the last attempt of run {run.id} is number {run.attempt}, not {attempt}, so it was not requeued"
         raise Conflict(message, code="run_changed", hint="check its latest result first")
+
+
+def build_answered_error(run_id: RunId) -> Conflict:
+    """Build the refusal to requeue a run whose caller on the event bus has its final response."""
+    return Conflict(
+        f"run {run_id} belongs to a bus request with a final response, so its caller would not learn of a requeue",
+        code="run_answered",
+        hint="let the application send a new request, or pass --force (force in the API)",
+    )

@@ -59,12 +59,12 @@ class SessionStorageStore(Protocol):
         ...
 
     def find_idle(
-        self, age: timedelta, workspace_id: WorkspaceId | None, *, with_kept: bool = True
+        self, age: timedelta, workspace_id: WorkspaceId | None, *, with_kept: bool = True, only_routes: bool = False
     ) -> Iterator[IdleSession]:
         """Yield the open sessions that are older than `age`, and had no run or reopening during that time.
 
         One query reads all sessions for which `remember` has stored a verdict. Without `with_kept`, such a session is
-        left out if it holds work, is paused or is automated.
+        left out if it holds work, is paused or is automated. `only_routes` selects the event bus's sessions.
         """
         ...
 

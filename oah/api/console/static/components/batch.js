@@ -14,6 +14,7 @@ const OUTCOMES = {
   too_late: "Skipped: already finished",
   skipped: "Skipped: changed since the preview",
   invalid_status: "Skipped: not finished",
+  answered: "Skipped: its bus request has its final response",
   session_closed: "Skipped: session is closed",
 };
 
