@@ -237,7 +237,7 @@ def test_mailbox_expiry_notifies_readers(gateways: MakeGateway) -> None:
     read(reader, name)
     line.publish(name, b"of the second")
     got = reader.message()
-    assert (got.payload, got.number) == (b"of the second", 1)
+    assert (got.payload, got.number) == (b"of the second", 2)
 
 
 def test_reply_shaped_payload_is_unchanged(gateway: Gateway) -> None:

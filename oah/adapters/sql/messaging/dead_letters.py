@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import delete, insert, select, tuple_, update
+from sqlalchemy import delete, insert, select, text, tuple_, update
 
 from oah.adapters.sql.columns import MICROSECOND
 from oah.adapters.sql.db.rows import decode_description
@@ -25,7 +25,7 @@ from oah.adapters.sql.messaging.rows import (
     mark_mailboxes_changed,
     read_database_time,
 )
-from oah.adapters.sql.schema.maintenance import dead_letters
+from oah.adapters.sql.schema.maintenance import DEAD, dead_letters
 from oah.adapters.sql.schema.messaging import group_leases, mailboxes, messages
 from oah.core.model.messaging.mailbox import Mailbox
 from oah.core.model.messaging.message import Message, parse_priority
@@ -46,7 +46,7 @@ def dead_letter_message(
         "id": f"dl_{message.id}.{secrets.token_hex(4)}",
         "workspace_id": mailbox.workspace_id,
         "kind": DeadLetterKind.MESSAGE.value,
-        "subject": message.id,
+        "subject": _choose_subject(transaction, message, group),
         "session_id": None,
         "code": code,
         "reason": f"{_REASONS[code]} {group} after {attempts} attempts",
@@ -70,6 +70,21 @@ def dead_letter_message(
         "note": None,
     }
     upsert_dead_letter(transaction, row, first_at=message.sent_at)
+
+
+def _choose_subject(transaction: Transaction, message: Message, group: str) -> str:
+    """Return the message's ID, with the group's name if another group's dead letter has that subject.
+
+    A subject has only one dead letter, and each group needs its own for a redrive.
+    """
+    query = select(dead_letters.c.payload).filter_by(kind=DeadLetterKind.MESSAGE.value, subject=message.id)
+    payloads = transaction.connection.scalars(query.where(text(DEAD)))
+    is_taken = any(decode_description(each).get("group") != group for each in payloads)
+    return f"{message.id}:{group}" if is_taken else message.id
+
+
+def _get_message_id(letter: DeadLetter) -> str:
+    return letter.subject.partition(":")[0]
 
 
 def lock_redrive_mailboxes(transaction: Transaction, letters: Sequence[str]) -> None:
@@ -106,12 +121,12 @@ def redrive_group_message(transaction: Transaction, letter: DeadLetter) -> None:
         )
     same = mailbox.id == payload["mailbox_id"]
     stored_mailbox_id = connection.execute(
-        select(messages.c.mailbox_id).where(messages.c.id == letter.subject)
+        select(messages.c.mailbox_id).where(messages.c.id == _get_message_id(letter))
     ).scalar()
     if (
         stored_mailbox_id is not None and stored_mailbox_id != mailbox.id
     ):  # the row would be swept with the expired mailbox
-        connection.execute(delete(messages).where(messages.c.id == letter.subject))
+        connection.execute(delete(messages).where(messages.c.id == _get_message_id(letter)))
         stored_mailbox_id = None
     if stored_mailbox_id is None:
         seq = int(payload["seq"]) if same else mailbox.last_seq + 1
@@ -120,7 +135,9 @@ def redrive_group_message(transaction: Transaction, letter: DeadLetter) -> None:
         connection.execute(update(mailboxes).where(mailboxes.c.id == mailbox.id).values(**counted))
     else:
         connection.execute(
-            update(messages).where(messages.c.id == letter.subject).values(expires_at=_compute_expiry(letter, at))
+            update(messages)
+            .where(messages.c.id == _get_message_id(letter))
+            .values(expires_at=_compute_expiry(letter, at))
         )
     if same:
         _make_available_to_group(transaction, letter, mailbox)
@@ -145,7 +162,7 @@ def _lock_target_mailbox(transaction: Transaction, letter: DeadLetter) -> Mailbo
 def _build_message_row(letter: DeadLetter, mailbox: Mailbox, seq: int, at: datetime) -> dict[str, Any]:
     payload = letter.payload
     return {
-        "id": letter.subject,
+        "id": _get_message_id(letter),
         "mailbox_id": mailbox.id,
         "seq": seq,
         "priority": parse_priority(payload["priority"]).value,

@@ -392,6 +392,17 @@ def test_finished_message_stays_until_every_group_has_finished_it(mail: MailDriv
     assert finish(MailboxId("mbx_gone"), "billing", 2) is None
 
 
+def test_each_group_has_its_own_dead_letter_of_a_message(mail: MailDriver) -> None:
+    box, groups = filled(mail, 1), ("billing", "shipping")
+    for [leased] in [mail.lease(box, group, most_attempts=1) for group in groups]:
+        mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=False)
+    letters = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
+    results = mail.store.dead_letters.redrive_chunk([each.id for each in letters], None, by="test")
+    assert [each.code for each in results] == [None, None]
+    assert [seqs(mail.lease(box, group)) for group in groups] == [[1], [1]]
+    mail.audit()
+
+
 def test_batch_finishes_the_groups_own_messages_of_every_priority(mail: MailDriver) -> None:
     box = filled(mail, 3)
     mail.send("4", priority=Priority.URGENT)
