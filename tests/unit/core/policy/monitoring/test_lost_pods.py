@@ -5,26 +5,30 @@ import pytest
 from oah.core.model.scaling.pods import Losses, LostPod, Obstacle
 from oah.core.policy.monitoring.lost_pods import find_lost_pods
 
+DELETE = "which can also stall an upgrade. If the node is really off, run `kubectl delete node n1`"
+DRAIN = "`kubectl drain n1 --ignore-daemonsets --delete-emptydir-data`"
 
-def find(cause, *, is_full=False):
-    pod = LostPod("w-0", "n1", "data-w-0", Obstacle(cause))
+
+def find(cause, *, is_full=False, node="n1"):
+    pod = LostPod("w-0", node, "data-w-0", Obstacle(cause))
     return list(find_lost_pods({"gpu": Losses((pod,), "oah", fill_maximum=is_full)}))
 
 
 @pytest.mark.parametrize(
     ("cause", "cure"),
     [
-        ("terminating", "`kubectl delete node n1`"),
-        ("node_silent", "`kubectl delete node n1`"),
-        ("worker_silent", "`kubectl drain n1 "),
-        ("beside_silent", "`kubectl drain n1 "),
+        ("terminating", f"it stays Terminating, {DELETE}"),
+        ("node_silent", f"its node does not respond, {DELETE}"),
+        ("worker_silent", DRAIN),
+        ("beside_silent", DRAIN),
         ("volume_elsewhere", "`kubectl -n oah delete --wait=false pvc/data-w-0 pod/w-0`"),
-        ("not_started", "waits to detach"),
+        ("not_started", "waits to detach from a lost node"),
     ],
 )
 def test_summary_has_the_cure_and_the_command_only_reads(cause, cure):
     [problem] = find(cause)
-    assert (problem.culprit, problem.pool, cure in problem.summary) == ("w-0 on n1", "gpu", True)
+    assert (problem.kind, problem.cause, problem.culprit, problem.pool) == ("lost_pod", cause, "w-0 on n1", "gpu")
+    assert problem.summary.endswith(f"{cure}. The pool does not count it as capacity")
     assert problem.commands == ("kubectl -n oah describe pod w-0",)
 
 
@@ -40,3 +44,8 @@ def test_summary_has_the_cure_and_the_command_only_reads(cause, cure):
 def test_problem_says_when_lost_pods_fill_the_maximum(cause, is_full, severities):
     found = find(cause, is_full=is_full)
     assert [(each.severity, "maximum" in each.summary) for each in found] == [(each, is_full) for each in severities]
+
+
+def test_leaving_pod_without_a_node():
+    [problem] = find("leaving", is_full=True, node="")
+    assert problem.summary.startswith("pod w-0 on no node of pool gpu takes no runs: it is finishing its runs")

@@ -46,6 +46,7 @@ ASKED = step("question", None, kind="wait", question=PERMISSION)
     [
         ([step()], None, []),
         ([step(), step()], 2, [2]),
+        ([step()], 1.5, []),
         ([OPEN, step(outcome="abandoned")], None, [1, 2]),
         ([step("mcp__shop__pay", None), step("Unknown", None)], None, [1, 2]),
         ([step("Read", None), step("Edit", None), step("mcp__oah__wait", None)], None, []),
@@ -56,6 +57,8 @@ ASKED = step("question", None, kind="wait", question=PERMISSION)
         ([step(scripted=True), MODEL, step(scripted=True)], None, [3]),
         ([step(scripted=True), step(scripted=True), MODEL], 2, [1, 2]),
         ([OPEN, ASKED], None, []),
+        ([ASKED, OPEN], None, [2]),
+        ([replace(OPEN, data={"question": PERMISSION})], None, [1]),
         ([OPEN, OPEN, ASKED], None, [1, 2]),
         ([OPEN, replace(ASKED, data={"question": PERMISSION, "answer": {}})], None, [1]),
         ([OPEN, replace(ASKED, data={"question": PERMISSION, "answer": {}, "asleep": ""})], None, []),
@@ -112,3 +115,22 @@ def test_long_list_drops_reads_first_and_then_the_oldest_calls():
 def test_description_is_one_printable_line():
     [line] = calls_in_doubt.describe_calls(numbered(step("a\nb", input="\x1b[2J\n" * 500)))
     assert line.isprintable() and len(line) < 300
+
+
+def test_calls_are_found_without_the_rows_of_their_attempts():
+    steps = numbered(OPEN)
+    assert calls_in_doubt.find_calls([], steps, Continuation(attempt=1, unknown_steps=(1,))) == steps
+
+
+def test_message_names_the_open_calls_that_may_have_acted():
+    calls = calls_in_doubt.describe_open_calls(numbered(step(), OPEN, step("Read", None), step("Pay", None, input=5)))
+    assert (
+        calls_in_doubt.add_calls("lost", calls)
+        == 'lost; these may have acted: "Bash" (started): ""; "Pay" (started): 5'
+    )
+    assert calls_in_doubt.add_calls("lost", []) == "lost"
+
+
+@pytest.mark.parametrize(("length", "is_cut"), [(238, False), (239, True)])
+def test_long_value_is_cut(length, is_cut):
+    assert calls_in_doubt.quote("x" * length).endswith("...") is is_cut

@@ -1,6 +1,9 @@
 """Which pods need a substitute, and how long their record holds."""
 
+import json
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 
@@ -59,3 +62,34 @@ def test_record_is_refreshed_and_expires(minutes, is_rewritten, read):
 @pytest.mark.parametrize("stored", [None, [], {"pods": [{"name": "a"}]}])
 def test_unreadable_record_names_no_pod(stored):
     assert read_detail({"lost": stored}, NOW) is None
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_record_is_stored_in_plain_json(is_full):
+    losses = replace(LOSSES, fill_maximum=is_full)
+    stored = json.loads(json.dumps(write_detail({}, losses, NOW)))
+    assert stored["lost"]["pods"] == [{"name": "a", "node": "node", "claim": "data-a", "cause": "terminating"}]
+    assert (set(stored["lost"]), read_detail(stored, NOW)) == ({"pods", "namespace", "fill_maximum", "seen_at"}, losses)
+
+
+def find_among(members, **obstacles):
+    places = {name: PodPlace(name, "node", f"data-{name}", obstacle) for name, obstacle in obstacles.items()}
+    return find_lost(members, places, earlier={}, have_worked=(), patience=MINUTE, is_reliable=True)
+
+
+@pytest.mark.parametrize("obstacle", [None, Obstacle.TERMINATING])
+@pytest.mark.parametrize("is_unschedulable", [False, True])
+@pytest.mark.parametrize("idle", [False, True])
+def test_reporting_pod_is_lost_only_while_it_finishes_runs_before_its_end(obstacle, is_unschedulable, idle):
+    member = SimpleNamespace(
+        name="a", removal=None, report=object(), silent=timedelta(0), is_unschedulable=is_unschedulable, idle=idle
+    )
+    is_leaving = obstacle is not None and is_unschedulable and not idle
+    assert find_among([member], a=obstacle) == [LostPod("a", "node", "data-a", Obstacle.LEAVING)] * is_leaving
+
+
+def test_new_pod_is_lost_beside_a_cut_off_one_but_a_removed_or_unknown_pod_is_not():
+    members = [Member(name=name, silent=MINUTE) for name in ("new", "cut", "removed", "unknown")]
+    members[2] = replace(members[2], removal=object())
+    found = find_among(members, new=None, cut=Obstacle.WORKER_SILENT, removed=Obstacle.TERMINATING)
+    assert [(each.name, each.cause) for each in found] == [("cut", "worker_silent"), ("new", "beside_silent")]
