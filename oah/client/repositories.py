@@ -252,3 +252,18 @@ class RepositoryCalls(ClientBase):
             body=omit_none(pull_request=pull_request, title=title, body=body, draft=draft, require_diff=require_diff),
             headers={"Idempotency-Key": uuid.uuid4().hex},
         )
+
+    def discard_unpublished(self, session_id: Ref) -> documents.SubmitReceipt:
+        """Queue a run that drops the changes and commits that a session has not pushed. No agent or check runs.
+
+        Args:
+            session_id: ID of an open session with a repository.
+
+        Returns:
+            The queued run. Its diff shows the removal, and a fork of the run before it has the dropped work.
+
+        Raises:
+            InvalidRequest: With code `cannot_publish` if the session lacks a repository.
+        """
+        path, headers = f"/v1/sessions/{quote_id(session_id)}/discard", {"Idempotency-Key": uuid.uuid4().hex}
+        return self._fetch(documents.SubmitReceipt, "POST", path, headers=headers)

@@ -1,8 +1,9 @@
-"""`oah repo try` and the guide's database recipe, with a real worker in its sandbox."""
+"""`oah repo try` and the guide's recipes for databases and a browser, with a real worker in its sandbox."""
 
 import json
 import os
 import re
+from pathlib import Path
 
 from click.testing import CliRunner
 
@@ -18,8 +19,13 @@ check = ["test -e installed && true", {json.dumps(PING)}]
 """
 
 
+def read_recipe(start):
+    [recipe] = re.findall(f"```sh\n({start}.*?)```", (ROOT / "docs/how-to/repositories.md").read_text(), re.DOTALL)
+    return recipe
+
+
 def test_trial_runs_the_setup_and_checks_its_restored_result(short_tmp, start_fleet):
-    [recipe] = re.findall(r"```sh\n(directory=.*?)```", (ROOT / "docs/how-to/repositories.md").read_text(), re.DOTALL)
+    recipe = read_recipe("directory=")
     files = {"lock": "1", "setup.sh": "touch installed", "with-redis.sh": recipe, "oah-env.toml": FILE}
     server = Server(short_tmp, {name: text.encode() for name, text in files.items()})
     (short_tmp / "ssh").write_text(SSH)
@@ -48,3 +54,28 @@ def test_trial_runs_the_setup_and_checks_its_restored_result(short_tmp, start_fl
     failed = try_file()
     assert failed.exit_code == 1 and "the check failed" in failed.stderr
     assert "OAH ended the processes that the setup left running: redis-server;" in failed.stderr
+
+
+def test_guides_scripts_give_two_sessions_postgresql_and_a_browser_at_once(short_tmp, start_fleet):
+    query = """sh with-postgres.sh sh -c 'psql "$DATABASE_URL" -Atc "select 6 * 7"' | grep 42"""
+    # Without the proxy, the browser's own background requests cannot leave the session's loopback interface.
+    browser = "chromium --headless --no-sandbox --no-proxy-server --disable-background-networking"
+    browse = f"""sh with-app.sh sh -c '{browser} --dump-dom "$APP_URL"' | grep 'sum 42'"""
+    files = {
+        "with-postgres.sh": read_recipe("cluster="),
+        "with-app.sh": read_recipe("python3 "),
+        "index.html": "<script>document.write('sum ' + 6 * 7)</script>",
+    }
+    server = Server(short_tmp, {name: text.encode() for name, text in files.items()})
+    (short_tmp / "ssh").write_text(SSH)
+    for each in (short_tmp, short_tmp / "ssh"):
+        each.chmod(0o755)
+    postgres = max(Path("/usr/lib/postgresql").glob("*/bin"))
+    env = {"OAH_WORKER__PATH": f"{short_tmp}:{postgres}:{os.defpath}", "OAH_WORKER__REPOSITORIES": "ssh://"}
+    env |= {"OAH_WORKER__AGENT_UID": "65534", "OAH_WORKER__AGENT_GID": "65534"}
+    client = start_fleet(workers=1, lease_seconds=30, ready_within=120, env=env).client
+    repository = {"url": f"ssh://127.0.0.1{server.path}", "check": f"{query} && {browse}"}
+    sessions = [client.create_session("shell", repository=repository, allowed_hosts=[]) for _ in range(2)]
+    for queued in [client.submit(each, f"{query} > answer") for each in sessions]:
+        run = client.wait(queued, timeout=240)
+        assert (run["error"], run["check"]["status"], run["warnings"]) == (None, "passed", []), client.output(run["id"])

@@ -32,11 +32,11 @@ class Need(Flag):
     """The command's effect lasts only while a server is running."""
 
 
-def needs(need: Need) -> Callable[[_F], _F]:
-    """Declare a command's needs. Place this below the decorator that creates the command."""
+def needs(need: Need, *, with_option: str | None = None) -> Callable[[_F], _F]:
+    """Declare a command's needs, which may depend on an option. Place this below the decorator of the command."""
 
     def declare(callback: _F) -> _F:
-        setattr(callback, _ATTRIBUTE, need)
+        setattr(callback, _ATTRIBUTE, (need, with_option))
         return callback
 
     return declare
@@ -44,5 +44,6 @@ def needs(need: Need) -> Callable[[_F], _F]:
 
 def read_needs(context: click.Context) -> Need:
     """Return the needs of the invoked command. With `--dry-run`, it only reads."""
-    declared: Need = getattr(context.command.callback, _ATTRIBUTE, Need.DATA)
-    return Need.DATA if context.params.get("dry_run") else declared
+    declared: tuple[Need, str | None] = getattr(context.command.callback, _ATTRIBUTE, (Need.DATA, None))
+    need, option = declared
+    return Need.DATA if context.params.get("dry_run") or (option and not context.params.get(option)) else need

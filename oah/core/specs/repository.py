@@ -228,3 +228,12 @@ class PublishSpec(PublishBody):
     """How to publish at the end of a run."""
 
     skip_agent: bool = Field(default=False, description="Only publish. The agent does not get the run's input.")
+    await_corrections: bool = Field(
+        default=False,
+        description="Leave the publication to a waiting run that has this option too. "
+        "After a stopped run, publish only if this run changes something.",
+    )
+    # With this name, a worker of release 0.11.0 refuses the run instead of publishing.
+    require_discard: bool = Field(
+        default=False, description="With `skip_agent`, drop the unpublished changes instead of publishing them."
+    )

@@ -6,7 +6,7 @@ from oah.core.model.changes.change import ChangeMark, MemberKey, RepairRules, ad
 from oah.core.model.providers.usage import sum_usage
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import Session
-from oah.core.policy.changes.tasks import has_preview
+from oah.core.policy.repositories.held_work import has_preview
 from oah.ports.store.protocol import Store
 from oah.ports.store.types import SessionOverview
 

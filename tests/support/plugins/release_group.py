@@ -64,6 +64,8 @@ MOVED = (
     "system/agents/test_litellm.py::*",
     # test_new_colleague.py also starts a session with the preselected fields.
     "system/agents/test_laptop_console.py::*",
+    # test_repositories.py keeps a replaced line, and tests/integration/attempts has these cases without Gitea.
+    "system/test_folded_history.py::*",
     # Kubernetes keeps the guide.
     "system/test_cluster.py::*",
     # A cluster of several nodes keeps a dead node.

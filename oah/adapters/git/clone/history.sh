@@ -140,20 +140,31 @@ mark_script_start() {
     g update-ref refs/oah/script-start "$start" && g ls-files -oiz --exclude-standard --directory
 }
 
-# Return to that commit's state on branch $1, whatever a killed script has left unfinished. List the ignored paths.
+# Put branch $1 on commit $2, with the files of commit $3 and the index of commit $4, whatever is unfinished.
 # Only the files that differ are written, so the setup's edits stay. Untracked files are deleted last, under the restored
-# ignore rules. That takes two passes if the script has added rules in a new file.
-rewind_script() {
-  start=$(g rev-parse --verify refs/oah/script-start) || exit
+# ignore rules. That takes two passes if a new file has added rules.
+restore_state() {
   rm -rf .git/index.lock .git/HEAD.lock ".git/refs/heads/$1.lock" .git/rebase-merge .git/rebase-apply .git/sequencer
-  g update-ref "refs/heads/$1" "$start^1" && g symbolic-ref HEAD "refs/heads/$1" && g reset -q || exit
-  copy_sync_refs -before-script '' || exit
-  g read-tree --reset "$start" && now=$(stage_privately && g write-tree) || exit
-  g diff-tree -r -z --name-only --diff-filter=a "$start" "$now" | g checkout-index -q -f -u -z --stdin || exit
+  g update-ref "refs/heads/$1" "$2" && g symbolic-ref HEAD "refs/heads/$1" && g reset -q || exit
+  g read-tree --reset "$3" && now=$(stage_privately && g write-tree) || exit
+  g diff-tree -r -z --name-only --diff-filter=a "$3" "$now" | g checkout-index -q -f -u -z --stdin || exit
   g submodule -q update --no-fetch --checkout --recursive >&2
-  g clean -ffdq && g clean -ffdq && g read-tree --reset "$start^2" || exit
-  [ "$(stage_privately && g write-tree)" = "$(g rev-parse "$start^{tree}")" ] || { echo 'some files still differ' >&2; exit 1; }
+  g clean -ffdq && g clean -ffdq && g read-tree --reset "$4" || exit
+  [ "$(stage_privately && g write-tree)" = "$(g rev-parse "$3^{tree}")" ] || { echo 'some files still differ' >&2; exit 1; }
+}
+
+# Return branch $1 to the state that `mark_script_start` has recorded. List the ignored paths.
+rewind_script() {
+  start=$(g rev-parse --verify refs/oah/script-start) && copy_sync_refs -before-script '' || exit
+  restore_state "$1" "$start^1" "$start" "$start^2"
   g ls-files -oiz --exclude-standard --directory
+}
+
+# Return branch $1 to the server's last known commit. That is the base if nothing was pushed since the last merge.
+discard_unpublished() {
+  published=$(g rev-parse -q --verify "$SYNCED_REF") && [ "$published" != "$(g rev-parse -q --verify "$RETIRED_REF")" ] ||
+    published=$(g rev-parse --verify "$BASE_REF") || exit
+  restore_state "$1" "$published" "$published" "$published"
 }
 
 # List the files of tree $1 that the directory lacks.

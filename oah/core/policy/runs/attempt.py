@@ -43,7 +43,7 @@ class Done(Enum):
     DELEGATION = auto()
     CHECK = auto()
     ANSWER = auto()
-    """The run came from a forge and only answered: it changed no file and no commit."""
+    """The run ends without a check or a publication. It has only answered, or leaves both to a waiting run."""
     DESCRIPTION = auto()
     PUBLICATION = auto()
 

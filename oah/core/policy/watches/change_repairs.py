@@ -1,4 +1,4 @@
-"""Decide how a watch continues a pull request that a change has opened, and when it waits for a preview."""
+"""Decide how a watch continues a pull request that a change has opened, and when it waits for a hold."""
 
 from __future__ import annotations
 
@@ -9,33 +9,49 @@ from typing import Any
 from oah.core.model.changes.change import UNAPPROVED
 from oah.core.model.runs.run import RunClass
 from oah.core.policy.changes.requests import tighten
+from oah.core.policy.watches import texts
 from oah.core.policy.watches.requests import Request, has_explicit
-from oah.core.policy.watches.view import Record, Submit, ThreadView
+from oah.core.policy.watches.view import Record, Submit, ThreadView, respond
 
 
 def is_halted(view: ThreadView, requests: Sequence[Request]) -> bool:
-    """Return whether a preview, or the change that opened this pull request, forbids a run now.
+    """Return whether a hold, or the change that opened this pull request, forbids a run now.
 
     A writer's explicit command is allowed, unless it would publish a preview: work that no person has asked to publish.
     """
     rules = view.session.change
-    if rules is None:
-        return view.session.has_preview
-    if has_explicit(requests):
-        return rules.preview == "same_session"
-    return rules.is_halted or rules.preview is not None
+    is_stopped = rules is not None and rules.is_halted and not has_explicit(requests)
+    return is_stopped or _has_preview(view, requests) or _has_stopped_work(view, requests)
 
 
 def report_wait(view: ThreadView) -> Record | None:
-    """Turn on a pull request's status comment if a preview blocks a writer's request.
+    """Reply once to each request that waits for a hold, and turn on the status comment.
 
-    Outside a change, whose table reports it, a failed check counts too.
+    Outside a change, whose table reports it, a failed check turns that comment on too.
     """
+    thread, session = view.thread, view.session
+    if not thread.is_live or thread.run_id is not None or session.busy:
+        return None
+    requests = [each for each in view.requests if view.item.ref.is_issue or each.command != "review"]
+    has_preview = _has_preview(view, requests)
+    if not (has_preview or _has_stopped_work(view, requests)):
+        return None
+    if keys := tuple(key for each in requests if (key := f"waits:{each.key}") not in thread.handled):
+        text = texts.write_preview_wait(view) if has_preview else texts.STOPPED_WORK_WAITS
+        return respond(replace(thread, reports=True), keys, text, "waiting")
+    has_failure = session.change is None and any(each.state == "failed" for each in view.checks)
+    return Record(replace(thread, reports=True)) if has_failure and not thread.reports else None
+
+
+def _has_preview(view: ThreadView, requests: Sequence[Request]) -> bool:
     rules = view.session.change
-    has_failure = any(each.state == "failed" for each in view.checks)
-    is_blocked = bool(view.requests) and (view.session.has_preview if rules is None else rules.preview is not None)
-    is_waiting = view.thread.is_live and (is_blocked or (has_failure and view.session.has_preview))
-    return Record(replace(view.thread, reports=True)) if is_waiting and not view.thread.reports else None
+    if rules is None:
+        return view.session.has_preview
+    return rules.preview == "same_session" if has_explicit(requests) else rules.preview is not None
+
+
+def _has_stopped_work(view: ThreadView, requests: Sequence[Request]) -> bool:
+    return view.session.has_stopped_work and not has_explicit(requests)
 
 
 def postpone_refused(view: ThreadView) -> Record | None:

@@ -13,6 +13,7 @@ from oah.core.model.sessions.session import locate_session
 from oah.core.model.watches.forge import Comment
 from oah.core.model.watches.watch import MERGED, REOPENED, RunResult, SessionFacts, Thread
 from oah.core.parsing.forge_text import defuse, fence, one_line, printable, span
+from oah.core.policy.repositories.held_work import advise_on_hold
 from oah.core.policy.repositories.sensitive_files import HELD, WARNING
 from oah.core.policy.watches import answers
 from oah.core.policy.watches.view import ThreadView, digest
@@ -38,6 +39,10 @@ NOTHING_TO_RETRY = "There is no failed or stopped request to repeat. Comment `/o
 BASE_OF_PULL_REQUEST = (
     "OAH did not act on this request, because the pull request decides the base branch. Change its base on the forge,"
     " then comment `/oah` there to have the work rebased."
+)
+STOPPED_WORK_WAITS = (
+    "This review waits, because the session has the unfinished work of a request that was stopped or has failed."
+    " Comment `/oah` with instructions. The agent then finishes or undoes that work, and reads this review."
 )
 _HOW_TO_ANSWER = "To answer, start a comment with `/oah`."
 _HOW_TO_RESPOND = "The next review reads your replies. A comment that starts with `/oah` lets OAH change the branch."
@@ -169,6 +174,11 @@ def write_new_base(base: str, thread: Thread) -> str:
     )
 
 
+def write_preview_wait(view: ThreadView) -> str:
+    """Write the reply to a request that waits for a preview. It names no file, because none of them is public yet."""
+    return f"{_describe_preview(view)} OAH then starts on this request by itself."
+
+
 def write_stalled(turns: int) -> str:
     """Write the comment that says that OAH has stopped trying to fix a failed check or a conflict."""
     return (
@@ -200,7 +210,7 @@ def write_status(view: ThreadView) -> str:
         parts.append(_describe_next_step(view))
     if (thread.ended is not None or view.is_stopped) and session.unpushed and not session.busy:
         text = f"The last run did not push its work. `oah session diff {thread.session_id}` shows what was saved."
-        parts.append(text if thread.ended else f"{text} `/oah retry` or the next change pushes it.")
+        parts.append(text)
     if thread.ended == REOPENED:
         parts.append("A review or a `/oah` comment continues the pull request in a new session.")
     elif thread.ended is not None and view.item.state == "open":
@@ -228,13 +238,13 @@ def drop_numbers(wait: str | None) -> str | None:
 
 
 def _describe_push(thread: Thread, result: RunResult) -> str:
-    files = "1 file" if result.changed_files == 1 else f"{result.changed_files} files"
     if thread.review and result.changed_files:
+        files = "1 file" if result.changed_files == 1 else f"{result.changed_files} files"
         return f"Nothing was pushed. The agent changed {files}, but a review is never published."
     if result.pushed is None:
         return "Nothing was pushed."
-    changes = f"This run changed {files}." if result.changed_files else ""
-    return f"Pushed {result.pushed[:12]}. {changes}".strip()
+    changes = result.pushed_files and f", with changes to {defuse(result.pushed_files, _MAX_NAMES_CHARACTERS)}"
+    return f"Pushed {result.pushed[:12]}{changes}."
 
 
 def _describe_obstacle(thread: Thread, session: SessionFacts) -> str:
@@ -272,7 +282,7 @@ def _name_state(view: ThreadView) -> str:
         return "stopped until the next request"
     if session.failure:
         return "waiting for a writer to allow the push" if _is_held(session) else "failed"
-    if thread.stalled or session.has_preview:
+    if thread.stalled or session.has_preview or session.has_stopped_work:
         return "waiting for a person"
     return "waiting for a review" if _awaits_review(view) else "idle"
 
@@ -293,10 +303,15 @@ def _describe_next_step(view: ThreadView) -> str:
     if session.busy:
         then = "posts the review" if view.thread.review else "checks and pushes any change, and replies"
         return f"When the agent has finished, OAH {then}. `/oah stop` cancels the run."
-    if hold := _describe_hold(session):
+    if hold := _describe_hold(view):
         return hold
     if view.thread.automatic is not None and view.thread.session_id is None and view.thread.unfinished is None:
         return "Comment `/oah review` for another review, or `/oah` with instructions for changes."
+    if session.has_stopped_work:
+        return (
+            "Reviews and checks start nothing, because a request has left unfinished work."
+            " Comment `/oah retry` to finish it, or `/oah` with other instructions."
+        )
     if view.is_stopped or session.failure:
         return "Comment `/oah retry` to continue, or `/oah` with other instructions."
     if view.thread.stalled or not _awaits_review(view):
@@ -304,15 +319,20 @@ def _describe_next_step(view: ThreadView) -> str:
     return "Review or merge the pull request. A review, a failed check or a conflict starts another run."
 
 
-def _describe_hold(session: SessionFacts) -> str:
-    if session.change is not None and session.change.preview is not None:
-        name = session.change.key.change
+def _describe_preview(view: ThreadView) -> str:
+    if (change := view.session.change) is not None:
+        name = change.key.change
         return f"Work here waits, because `oah change diff {name}` has a preview that nobody has published yet."
-    if session.has_preview:
-        return (
-            "Work here waits, because the session has changes that nobody has asked to publish."
-            " Its owner can read them with `oah session diff`, and then publish or undo them."
-        )
+    return (
+        "Work here waits, because the session has changes that nobody has asked to publish."
+        f" Its owner can {advise_on_hold(view.thread.session_id or 'SESSION')}."
+    )
+
+
+def _describe_hold(view: ThreadView) -> str:
+    session = view.working
+    if session.has_preview or (session.change is not None and session.change.preview is not None):
+        return _describe_preview(view)
     if _is_held(session):
         return "The work changes sensitive files. OAH's comment about them has the command that pushes them."
     return ""

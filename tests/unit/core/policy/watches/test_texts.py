@@ -44,8 +44,8 @@ def list_details(state):
     ("thread", "fields", "facts"),
     [
         ({}, {}, ["0123456789ab"]),
-        ({}, {"changed_files": 1}, ["0123456789ab", "1 file"]),
-        ({}, {"changed_files": 2}, ["0123456789ab", "2 files"]),
+        ({}, {"changed_files": 1, "pushed_files": "`a`, `@b`"}, ["0123456789ab", "`a`", "`@b`"]),
+        (REVIEW, {"pushed": None, "changed_files": 1}, ["Nothing", "1 file", "review"]),
         ({}, {"pushed": None, "changed_files": 2}, ["Nothing"]),
         (REVIEW, {"pushed": None, "changed_files": 2}, ["Nothing", "2 files", "review"]),
         (REVIEW, {"pushed": None}, ["Nothing"]),
@@ -53,7 +53,7 @@ def list_details(state):
 )
 def test_reply_says_what_was_pushed(thread, fields, facts):
     text, pushed, *_ = reply(thread, **fields)
-    assert (text, re.findall(r"Nothing|review|\d+ files?|0\w+", pushed)) == ("Done", facts)
+    assert (text, re.findall(r"Nothing|review|\d+ files?|0\w+|`.*?`", pushed)) == ("Done", facts)
 
 
 @pytest.mark.parametrize(
@@ -190,7 +190,7 @@ def test_status_says_where_to_answer_a_question(run_id, place):
 @pytest.mark.parametrize(
     ("thread", "session", "offered"),
     [
-        (STOPPED, UNPUSHED, [["oah session diff s", "/oah retry"]]),
+        (STOPPED, UNPUSHED, [["oah session diff s"]]),
         ({"ended": "x"}, UNPUSHED, [["oah session diff s"]]),
         ({"ended": "x"}, replace(UNPUSHED, busy=True), []),
         ({}, UNPUSHED, []),
