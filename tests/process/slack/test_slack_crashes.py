@@ -34,7 +34,7 @@ class Saboteur:
     def strike(self, method):
         with self.lock:
             # The step after a post is the one at which only its mark prevents a second one.
-            self.steps -= method == "chat.postMessage" or self.random.random() < 0.1
+            self.steps -= method in ("chat.postMessage", "chat.update") or self.random.random() < 0.1
             if self.steps > 0 or not self.victims or self.is_api_down or self.process.poll() is not None:
                 return
             self.steps = self.random.randrange(2, 12)
@@ -71,7 +71,8 @@ def test_each_acknowledged_mention_has_one_run_and_one_reply_in_order(team, slac
     roots = [slack.write("")["ts"] for _ in range(THREADS)]
     try:
         for number in range(MENTIONS):
-            sent = [slack.write(f"<@U0BOT> echo reply-{number}", root) for root in roots]
+            # The pause lets the next mention arrive as a correction, and gives both a status post.
+            sent = [slack.write(f"<@U0BOT> sleep {2 - 2 * number}; echo reply-{number}", root) for root in roots]
 
             def are_acknowledged(sent=sent):
                 for message in (each for each in sent if not slack.is_under_way(each["ts"])):
@@ -87,6 +88,7 @@ def test_each_acknowledged_mention_has_one_run_and_one_reply_in_order(team, slac
         status = saboteur.process.wait(60)
     assert (status, len(team.list_runs())) == (0, THREADS * MENTIONS)
     assert saboteur.log.read_text().count("serving the channels") > 2
+    assert slack.edits and any(slack.list_posts(root, "start") for root in roots)
     for root in roots:
         assert [read_text(each).split()[0] for each in slack.list_posts(root, "2")] == ["reply-0", "reply-1"]
         assert max(Counter(map(read_mark, slack.list_posts(root))).values()) == 1

@@ -10,6 +10,7 @@ import time
 import uuid
 from collections import defaultdict, deque
 from contextlib import suppress
+from html import escape as escape_html
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import count
 from urllib.parse import parse_qsl, urlsplit
@@ -62,6 +63,7 @@ class MockSlack:
         self.messages = defaultdict(list)
         """The messages of each thread, by its channel and its first timestamp."""
         self.private, self.calls, self.posts, self.events = [], [], [], []
+        self.edits = []
         self.faults = defaultdict(deque)
         self.on_step = lambda _method: None
         """Called before a call takes effect, and again before its response."""
@@ -161,6 +163,16 @@ class MockSlack:
             return posts if len(posts) >= number else None
 
         return eventually(find, within=within, every=0.05, description=f"{number} posts of the kind {kind}")
+
+    def await_text(self, root, kind, text, index=0, *, within=40):
+        """Wait until one of a thread's posts of a kind has a text, and return that post."""
+
+        def find():
+            return next(
+                (each for each in self.list_posts(root, kind)[index : index + 1] if text in read_text(each)), None
+            )
+
+        return eventually(find, within=within, every=0.05, description=f"a post of the kind {kind} says {text!r}")
 
     def is_under_way(self, timestamp):
         """Return whether an event was acknowledged, or will be repeated."""
@@ -264,7 +276,11 @@ class MockSlack:
             for each in thread
             if (where, each["ts"]) == (channel, ts)
         ]
-        self.posts.append({"channel": channel, "text": text, "blocks": blocks})
+        if any(
+            len(escape_html(each["text"]["text"], quote=False)) > 3_000 for each in blocks if each["type"] == "section"
+        ):
+            raise Refused("invalid_blocks")  # An edit counts the escaped form.
+        self.edits.append({"channel": channel, "text": text, "blocks": blocks, "at": time.monotonic()})
         message |= {"text": text, "blocks": self._store(blocks)}
         return {}
 
@@ -291,6 +307,7 @@ def read_mark(message):
 def read_text(message):
     """Return a post's visible text."""
     parts = [each for block in message["blocks"] for each in block.get("elements") or [block["text"]]]
+    parts = [inner for each in parts for inner in (each.get("elements", [each]) if isinstance(each, dict) else [each])]
     parts = [{"type": "markdown", "text": each} if isinstance(each, str) else each for each in parts]
     return "\n".join(each["text"] for each in parts if each["type"] != "button")
 

@@ -48,6 +48,7 @@ def read_message(document: Document) -> Message:
         left_out=renderer.left_out,
         marks=[str(each["block_id"]) for each in blocks if "block_id" in each],
         has_buttons=any(each.get("type") == "actions" for each in blocks),
+        document=document,
     )
 
 

@@ -1,38 +1,20 @@
-"""Find the parts of an agent's answer that a run's result lacks.
-
-The result is the agent's last message. An agent can write its findings, call one more tool, and end with "see above".
-"""
+"""Show the parts of an agent's answer that came before its last message."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
 
-from oah.core.model.runs.event import Event, EventType
-from oah.core.model.runs.result_source import ResultSource
-from oah.core.model.runs.step import StepKind
 from oah.core.parsing.forge_text import defuse
+from oah.core.policy.runs.earlier_messages import is_whole_answer
 
-_SHORT_REPLY_CHARACTERS = 200
 _MAX_CHARACTERS = 50_000
 """The room for the reply and the earlier messages. With OAH's additions, a comment stays below GitHub's limit."""
 _LEFT_OUT = "(Further text is only in the session.)"
 
 
-def has_messages(source: str | None) -> bool:
-    """Return whether the live output of a run with this result source is the agent's messages, and not a screen."""
-    return source in (ResultSource.ACP, ResultSource.TRANSCRIPT)
-
-
-def list_earlier_messages(events: Iterable[Event], reply: str) -> tuple[str, ...]:
-    """Return the messages in a run's events that its reply does not have, oldest first."""
-    reply = reply.strip()
-    messages = (each.strip().removesuffix(reply).strip() for each in _split_output(events, reply))
-    return tuple(dict.fromkeys(each for each in messages if each not in reply))
-
-
 def write_earlier(messages: Sequence[str], reply: str) -> str:
     """Write a collapsed section with the earlier messages, unless the `reply` looks like the whole answer."""
-    if not messages or len(reply) > max(_SHORT_REPLY_CHARACTERS, *map(len, messages)):
+    if is_whole_answer(reply, messages):
         return ""
     room = _MAX_CHARACTERS - len(reply)
     kept = {}
@@ -45,29 +27,3 @@ def write_earlier(messages: Sequence[str], reply: str) -> str:
     if len(parts) < len(messages):
         parts.append(_LEFT_OUT)
     return "\n\n".join(("<details><summary>The agent's earlier messages</summary>", *parts, "</details>"))
-
-
-def _split_output(events: Iterable[Event], reply: str) -> Iterator[str]:
-    """Yield each text that ends at a tool call or with the reply.
-
-    Any other text is a turn's last message, or the output of one of OAH's own steps, such as the check. That output
-    can be recorded slightly before its step's start, so the step's events alone do not identify it.
-    """
-    chunks: list[str] = []
-    for event in events:
-        kind = event.data.get("kind")
-        if event.type == EventType.RUN_OUTPUT:
-            chunks.append(event.data["text"])
-        elif event.type == EventType.RUN_STEP_STARTED and kind == StepKind.TOOL:
-            yield "".join(chunks)
-            chunks = []
-        elif event.type == EventType.RUN_STARTED or kind == StepKind.STEP:
-            if event.type == EventType.RUN_STEP_STARTED:
-                yield _read_before(reply, chunks)
-            chunks = []
-    yield _read_before(reply, chunks)
-
-
-def _read_before(reply: str, chunks: Sequence[str]) -> str:
-    """Return the messages before the one that starts with the reply. An empty line separates two messages."""
-    return "".join(chunks).rpartition(f"\n\n{reply}")[0] if reply else ""
