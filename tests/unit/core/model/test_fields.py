@@ -21,7 +21,7 @@ NESTED_WITHOUT_PATH = {
     "attachments": "data sha256",
     "retry": "initial_seconds factor max_seconds jitter on",
     "recovery": "strategy max_attempts",
-    "publish": "pull_request title body draft require_diff skip_agent",
+    "publish": "pull_request title body draft require_diff skip_agent await_corrections require_discard",
 }
 
 
