@@ -297,9 +297,9 @@ def test_bus_page_says_that_a_request_is_unknown(page):
 
 
 def test_drain_ends_as_chosen_and_the_stopped_attempt_keeps_its_recording(page, client, fleet):
-    run = client.submit(client.create_session(agent="shell"), "echo begun; sleep 900")
+    run = client.submit(client.create_session(agent="shell"), "echo step$((1 + 1)); sleep 900")
     page.goto(f"#/runs/{run['id']}")
-    expect(page.locator(".activity")).to_contain_text("begun")
+    expect(page.locator(".activity")).to_contain_text("step2")
     page.goto("#/fleet")
     button(page.get_by_role("row", name="worker-1"), "Drain").click()
     page.get_by_label("Deadline in minutes").fill("0")
@@ -309,4 +309,4 @@ def test_drain_ends_as_chosen_and_the_stopped_attempt_keeps_its_recording(page, 
     fleet.wait_exit("worker-1", within=WAIT_SECONDS)
     fleet.restart("worker-1")
     page.goto(f"#/runs/{run['id']}?tab=playback")
-    expect(page.locator(".player")).to_contain_text("begun")
+    expect(page.locator(".player")).to_contain_text("step2")

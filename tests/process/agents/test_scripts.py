@@ -262,3 +262,10 @@ def test_python_runs_scripts(harness: Bench, script: str, output: str) -> None:
 def test_exec_uses_the_interpreter_of_the_shebang_line(harness: Bench, line: str) -> None:
     result = harness.once(f"{line}\nset -o pipefail\nwords=(a b)\necho ${{words[1]}}")
     assert (result.status, result.output) == (TurnStatus.COMPLETED, "b\n")
+
+
+def test_recording_keeps_its_key_if_a_stop_closes_the_agent_first(harness: Bench) -> None:
+    agent = harness.open("exec")
+    assert agent.close(timedelta(0))
+    key = agent.finish_attempt()
+    assert key is not None and harness.blobs.get(key)
