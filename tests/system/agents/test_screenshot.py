@@ -15,7 +15,8 @@ from tests.support.servers.gitea import gitea_server
 pytestmark = pytest.mark.timeout(900)
 
 AGENT = "claude-code-direct"
-BROWSER = f"{shutil.which('chromium')} --headless --no-sandbox {' '.join(CHROMIUM_FLAGS)} --user-data-dir=$(mktemp -d)"
+OFFLINE = f"{' '.join(CHROMIUM_FLAGS)} --no-proxy-server --host-resolver-rules='MAP * ~NOTFOUND'"
+BROWSER = f"{shutil.which('chromium')} --headless --no-sandbox {OFFLINE} --user-data-dir=$(mktemp -d)"
 WORK = f"sed -i s/red/blue/ index.html && {BROWSER} --window-size=600,400 --screenshot=shot.png file://$PWD/index.html"
 TEXTS = "<commit-message>Make the page blue</commit-message><pr-title>Make the page blue</pr-title>"
 FIRST_PIXEL = """(image) => {
