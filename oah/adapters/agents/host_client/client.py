@@ -42,6 +42,7 @@ class PtyHostClient:
     """`AgentHost` backed by a PTY host process.
 
     `margin` is one sixth of the lease duration. `state_dir` must be inside the directory locked for this worker name.
+    With `kills_worker`, the host kills this process if it freezes.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class PtyHostClient:
         worker_id: str,
         margin: timedelta,
         deadman_enabled: bool = True,
+        kills_worker: bool = False,
         buffer_bytes: int = BUFFER_BYTES,
         limits: ResourceLimits = UNLIMITED,
     ) -> None:
@@ -58,6 +60,7 @@ class PtyHostClient:
         self._state_dir = state_dir
         self._margin = margin.total_seconds()
         self._enabled = deadman_enabled
+        self._kills_worker = kills_worker
         self._buffer_bytes = buffer_bytes
         self._incarnation = orphan_cleanup.ProcessJournal(state_dir, worker_id)
         self._lock = threading.Lock()
@@ -102,6 +105,7 @@ class PtyHostClient:
         connection = Connection(
             margin_seconds=self._margin,
             deadman_enabled=self._enabled,
+            kills_worker=self._kills_worker,
             reader=self._host_reader,
             on_message=self._handle_message,
             on_gone=self._start_recovery,

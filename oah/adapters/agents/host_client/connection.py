@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import array
 import contextlib
+import faulthandler
 import itertools
 import marshal
 import os
@@ -21,6 +22,7 @@ from typing import Any
 import oah
 from oah.adapters.agents.host.pidfd import open_pidfd_if_supported
 from oah.adapters.agents.host.sandbox.network import MAX_LISTENERS
+from oah.adapters.agents.host.watchdog import DUMP_SIGNAL
 from oah.adapters.agents.terminal.io import TerminalReader
 from oah.errors import AgentError, Unavailable
 from oah.files.descriptors import restore_limit
@@ -52,6 +54,7 @@ class Connection:
         *,
         margin_seconds: float,
         deadman_enabled: bool,
+        kills_worker: bool,
         reader: TerminalReader,
         on_message: Callable[[tuple[Any, ...]], None],
         on_gone: Callable[[Connection, str], None],
@@ -67,7 +70,9 @@ class Connection:
         self.opened = False
         self.recovered = threading.Event()
         """Set by the owner when it has finished killing the processes that this host left behind."""
-        self._process, self._socket = _launch(margin_seconds=margin_seconds, deadman_enabled=deadman_enabled)
+        self._process, self._socket = _launch(
+            margin_seconds=margin_seconds, deadman_enabled=deadman_enabled, kills_worker=kills_worker
+        )
         self._pidfd = open_pidfd_if_supported(self._process.pid)
 
     @property
@@ -234,6 +239,9 @@ class Connection:
         match message:
             case ("ack", _):
                 pass  # Its arrival is all that counts.
+            case ("probe",):
+                with contextlib.suppress(Unavailable):  # The loss of the host is handled elsewhere.
+                    self.send("alive")
             case ("spawned" | "refused" | "signalled", request_id, *_):
                 self._resolve_request(request_id, message, fds)
             case _:
@@ -257,7 +265,10 @@ def boottime() -> float:
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", 7))
 
 
-def _launch(*, margin_seconds: float, deadman_enabled: bool) -> tuple[subprocess.Popen[bytes], socket.socket]:
+def _launch(
+    *, margin_seconds: float, deadman_enabled: bool, kills_worker: bool
+) -> tuple[subprocess.Popen[bytes], socket.socket]:
+    faulthandler.register(DUMP_SIGNAL, file=2)  # Its handler needs no interpreter lock.
     worker_socket, host_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with host_socket:
         for end in (worker_socket, host_socket):
@@ -266,7 +277,7 @@ def _launch(*, margin_seconds: float, deadman_enabled: bool) -> tuple[subprocess
         interpreter = os.path.realpath(sys.executable)
         root = str(Path(oah.__file__).resolve().parent.parent)
         switch = "on" if deadman_enabled else "off"
-        arguments = [str(fd), str(os.getpid()), f"{margin_seconds:.6f}", switch]
+        arguments = [str(fd), str(os.getpid()), f"{margin_seconds:.6f}", switch, *(["kill"] if kills_worker else [])]
         process = subprocess.Popen(
             [interpreter, "-I", "-S", "-c", _BOOTSTRAP_CODE, root, *arguments],
             pass_fds=[fd],
