@@ -16,7 +16,7 @@ from oah.core.options import DELEGATED, McpServer, SessionOptions
 from oah.errors import AgentError
 
 _PLACEHOLDER = re.compile(r"\{(value|toml|json)\}")
-_VARIABLE = re.compile(r"\$\{(\w+)(?::-([^}]*))?\}")
+_VARIABLE = re.compile(r"\$\{(\w+)(?::-([^}]{0,2000}+))?\}")
 _AWAIT_SERVER = {"required": True, "startup_timeout_sec": 60}
 """The fields that make the program wait for an MCP server.
 

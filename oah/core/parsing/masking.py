@@ -16,7 +16,8 @@ _SECRET_NAME = r"[\w.-]{0,40}(?:pass|password|passwd|pwd|secret|token|key|sig|si
 # A value extends to the next parameter, because a password may contain an unescaped separator.
 _QUERY_SECRET = re.compile(rf"[?&;]{_SECRET_NAME}=(.*?)(?=&[\w.-]+=|\Z)", re.IGNORECASE | re.DOTALL)
 _KEYWORD_SECRET = re.compile(
-    rf"""(?:^|[\s,'"]){_SECRET_NAME}\s*=\s*((?:'(?:\\.|[^'\\])*')?.*?)(?=\s+\w+\s*=|\Z)""", re.IGNORECASE | re.DOTALL
+    rf"""(?:^|[\s,'"]){_SECRET_NAME}\s*=\s*((?:'(?:\\.|[^'\\])*')?.*?)(?=(?<!\s)\s+\w+\s*=|\Z)""",
+    re.IGNORECASE | re.DOTALL,
 )
 _PASSWORD_WITHOUT_HOST = re.compile(r"[^\[:/?]*:(?!\d*(?:[/?#,]|\Z))(.+)", re.DOTALL)
 _SCHEMES_WITH_USER_NAMES = ("postgres", "ssh")
