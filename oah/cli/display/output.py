@@ -86,6 +86,18 @@ def write_text(text: str, *, errors: str = "replace") -> None:
     stream.flush()
 
 
+def print_reply(reply: str | bytes) -> None:
+    """Print what an agent or a sender has written. A terminal gets no control codes, and a pipe gets the exact data."""
+    if sys.stdout.isatty():
+        from oah.core.parsing.text import remove_controls
+
+        write_text(remove_controls(reply if isinstance(reply, str) else reply.decode(errors="replace")))
+    elif isinstance(reply, str):
+        write_text(reply)
+    else:
+        write_bytes(reply)
+
+
 def write_bytes(data: bytes) -> None:
     """Write raw bytes to stdout."""
     sys.stdout.flush()
@@ -103,7 +115,8 @@ def format_cell(value: Any, *, width: int | None = None) -> str:
         value = ",".join(f"{k}={v}" for k, v in value.items()) or "-"
     elif isinstance(value, (list, tuple)):
         value = ",".join(str(v) for v in value) or "-"
-    text = "".join(c if c.isprintable() else " " for c in str(value))
+    if not (text := str(value)).isprintable():
+        text = "".join(c if c.isprintable() else " " for c in text)
     if width is not None and len(text) > width:
         return text[: width - 1] + "…"
     return text

@@ -213,7 +213,7 @@ def test_worktree_becomes_session_cwd(trees: GitWorktrees, repo: Path, tmp_path:
 
 
 def test_only_plain_ref_names_are_valid() -> None:
-    assert all(map(is_valid_git_ref, ("main", "origin/main", "v1.0", "a" * 40)))
+    assert all(map(is_valid_git_ref, ("main", "origin/main", "v1.0", "fix/#12", "fix/größe", "a" * 40)))
     assert not any(map(is_valid_git_ref, ("", "-b", "a..b", "HEAD@{1}", "a b", "a:b", "HEAD^", "x\n", "--all")))
 
 

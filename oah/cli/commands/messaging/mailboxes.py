@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -19,10 +18,18 @@ from oah.cli.display.output import (
     json_option,
     print_item,
     print_list,
-    write_bytes,
+    print_reply,
 )
 from oah.cli.errors import Exit
-from oah.cli.parsing.arguments import DURATION, PAIR, limit_option, omit_unset, workspace_option
+from oah.cli.parsing.arguments import (
+    DURATION,
+    MAX_FILE_BYTES,
+    PAIR,
+    limit_option,
+    omit_unset,
+    read_bytes,
+    workspace_option,
+)
 from oah.cli.server_access.connection import Connection, pass_connection
 
 if TYPE_CHECKING:
@@ -162,10 +169,8 @@ def send(
 
 
 def _read_payload(text: str | None, path: Path | None) -> bytes:
-    if path is not None:
-        return path.read_bytes()
-    if text == "-":
-        return sys.stdin.buffer.read()
+    if path is not None or text == "-":
+        return read_bytes(path or "-", limit=MAX_FILE_BYTES)
     return (text or "").encode("utf-8", "surrogateescape")  # Restore the argument's original bytes.
 
 
@@ -390,7 +395,7 @@ def _write_message(message: Message, output: Path | None, *, as_json: bool) -> N
     if as_json:
         emit_json(_message_document(message))
     elif output is None:
-        write_bytes(message["payload"])
+        print_reply(message["payload"])
 
 
 def _message_document(message: Message) -> dict[str, object]:

@@ -12,7 +12,7 @@ import click
 
 from oah.cli.display.output import emit_json, field, format_cell, json_option, print_list, print_table
 from oah.cli.errors import Exit, print_warning
-from oah.cli.parsing.arguments import DURATION, PAIR
+from oah.cli.parsing.arguments import DURATION, PAIR, read_bytes
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
 from oah.core.dialogue.profiles import PROFILES_DIR
@@ -186,6 +186,7 @@ def _load_profiles(directory: Path) -> dict[str, Profile]:
 def _check_profile_file(path: Path) -> dict[str, Any]:
     from oah.adapters.agents.profiles import describe_name_clash, load_profiles, read_profile
 
+    read_bytes(path)  # Refuse a file that is too large.
     try:
         profile = read_profile(path)
     except InvalidRequest as error:

@@ -1,10 +1,12 @@
 """A caller's text cannot put control characters on an administrator's terminal."""
 
+import sys
+
 import pytest
 from pydantic import TypeAdapter, ValidationError
 
 from oah.api.schemas.requests import SessionKey
-from oah.cli.display.output import print_fields
+from oah.cli.display.output import print_fields, print_reply
 
 
 def test_names_and_values_are_one_printable_line(capsys):
@@ -16,3 +18,13 @@ def test_names_and_values_are_one_printable_line(capsys):
 def test_session_key_has_no_control_character(character):
     with pytest.raises(ValidationError, match="control character"):
         TypeAdapter(SessionKey).validate_python(f"ticket{character}")
+
+
+@pytest.mark.parametrize("reply", ["a\x1b[2J\x1b]0;title\x07\tb\n", b"a\x1b[2J\x1b]0;title\x07\tb\n"])
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_reply_has_its_control_codes_only_in_a_pipe(capsys, monkeypatch, reply, is_terminal):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
+    print_reply(reply)
+    printed = capsys.readouterr().out
+    assert printed.endswith("\tb\n")
+    assert ("\x1b[2J\x1b]0;title\x07" in printed, "\x1b" in printed) == (not is_terminal, not is_terminal)
