@@ -255,6 +255,8 @@ class Transport:
                 had_no_effect = isinstance(error, NEVER_SENT)
                 failure.__cause__ = error
             else:
+                # The read stream refers to its response. That cycle would keep both bodies until the next collection.
+                response.stream = httpx.ByteStream(response.content)
                 if not _is_retryable(response):
                     sent.in_doubt -= 1
                     self._check_release(path, response)

@@ -1,9 +1,11 @@
 """Move whole directories through real processes, and refuse input that is too large."""
 
+import gc
 import os
 import resource
 import subprocess
 import sys
+import tracemalloc
 from pathlib import Path
 
 import pytest
@@ -90,6 +92,21 @@ def test_directory_moves_through_snapshots_on_postgresql_and_s3(postgres_server,
             cli(fleet, "session", "download", each, "in", tmp_path / each)
             assert read_tree(tmp_path / each) == files
         fleet.close()
+
+
+def test_sdk_frees_each_archive_without_a_collection(fleet):
+    size = 1_000_000
+    session = start_session(fleet, f"head -c {size} /dev/zero > file")
+    gc.disable()
+    tracemalloc.start()
+    try:
+        for _ in range(10):
+            fleet.client.download_archive(session)
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+        gc.enable()
+    assert held < 3 * size
 
 
 def test_download_leaves_out_links_and_names_that_are_not_text(fleet, tmp_path):
