@@ -9,7 +9,7 @@ from collections.abc import Collection, Sequence
 from oah.adapters.git.clone.inspection import Inspection, parse_inspection
 from oah.adapters.git.clone.shell import CloneShell
 from oah.adapters.git.command import BASE_REF
-from oah.core.model.repositories.outgoing import Work
+from oah.core.model.repositories.outgoing import Candidate
 
 _CHANGE = re.compile(r":\d+ (\d+) \w+ (\w+) \w\0([^\0]+)\0")
 
@@ -39,9 +39,9 @@ class GitFiles:
     def working_tree(self) -> str:
         return self.scan().tree
 
-    def read_work(self) -> Work | None:
+    def read_work(self) -> Candidate | None:
         found = self.scan()
-        return Work(found.tree, found.head) if found.is_complete and found.head else None
+        return Candidate(found.tree, found.head) if found.is_complete and found.head else None
 
     def tree(self, commit: str | None = None) -> str:
         known = self._shell.inspections.current

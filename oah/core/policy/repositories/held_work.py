@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from enum import StrEnum
 
 from oah.core.model.changes.change import read_mark
-from oah.core.model.changes.task import RunBrief, Work
+from oah.core.model.changes.task import RunBrief, SessionProgress
 from oah.core.model.repositories.repository import Approval
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run, RunStatus
@@ -46,12 +46,12 @@ NOTICES = {
 }
 
 
-def is_open(work: Work | None) -> bool:
+def is_open(work: SessionProgress | None) -> bool:
     """Return whether the session accepts runs."""
     return work is not None and work.session.state is SessionState.OPEN
 
 
-def has_unpublished_work(work: Work, *, is_proposed: bool) -> bool:
+def has_unpublished_work(work: SessionProgress, *, is_proposed: bool) -> bool:
     """Return whether a session's files differ from its last publication. Undoing a proposed change is work too."""
     captured, published = work.captured, work.published
     if captured is None or captured.diff is None:
@@ -66,7 +66,7 @@ def has_unpublished_work(work: Work, *, is_proposed: bool) -> bool:
     return digest is None or digest != captured.diff.digest
 
 
-def has_preview(work: Work | None, *, for_schedule: bool = False) -> bool:
+def has_preview(work: SessionProgress | None, *, for_schedule: bool = False) -> bool:
     """Return whether a session may have work that nobody has asked to publish. Automatic work then waits."""
     checkout = work.session.checkout if work and is_open(work) else None
     if work is None or checkout is None or not checkout.base_commit:
@@ -89,7 +89,7 @@ def has_preview(work: Work | None, *, for_schedule: bool = False) -> bool:
     return has_unpublished_work(work, is_proposed=checkout.pull_request_url is not None)
 
 
-def has_stopped_work(work: Work | None) -> bool:
+def has_stopped_work(work: SessionProgress | None) -> bool:
     """Return whether a session may have unfinished work, which only a person's next request may publish."""
     checkout = work.session.checkout if work and is_open(work) else None
     if work is None or checkout is None or (approval := checkout.approval) is None or has_preview(work):
@@ -157,7 +157,7 @@ def _is_named(diff: DiffSummary, files_id: str | None) -> bool:
     return files_id is not None and files_id == diff.files_id
 
 
-def _is_outdated(work: Work) -> bool:
+def _is_outdated(work: SessionProgress) -> bool:
     """Return whether a run has completed without updating the approval, as release 0.10.0 does outside a change.
 
     The runs' ends decide, because a requeue puts runs out of the order of their IDs.
