@@ -169,6 +169,13 @@ def test_workflow_runs_the_release_group_every_night(ci, make):
     assert done.returncode != 0 and command.endswith("-m release")
 
 
+def test_workflow_runs_the_git_tests_on_the_oldest_git_every_night(ci, make):
+    job = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"]["oldest-git"]
+    _, targets = ci(*job["steps"][-1]["run"].removeprefix(".ci/run").split())
+    done, [command] = make(*targets, failing="*pytest*")
+    assert "'schedule'" in job["if"] and done.returncode != 0 and "tests/integration/git" in command
+
+
 @pytest.mark.parametrize(
     ("part", "selections"),
     [

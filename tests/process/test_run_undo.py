@@ -123,3 +123,11 @@ def test_undo_can_be_declined_or_limited_to_paths_and_is_not_repeated(checkout):
     assert (status, "already lack" in shown, checkout.files) == (4, True, BASE | {"draft.md": "mine\n"}), shown
     assert checkout.oah(*shlex.split(shown.rpartition("run: oah ")[2].strip().removesuffix(")")))[0] == 0
     assert checkout.files == BASE
+
+
+def test_undo_says_how_to_unstage_what_the_run_has_staged(checkout):
+    run = checkout.start("echo agent > a; git add a")
+    checkout.client.wait(run, timeout=60)
+    command = checkout.oah("run", "diff", run, "--undo")[1].partition("to unstage them, run: ")[2].splitlines()[0]
+    subprocess.run(shlex.split(command), check=True)
+    assert git(checkout.top, "status", "--short") == ""

@@ -274,6 +274,7 @@ class GitExchange:
             changes=changes,
             series=series,
             labels=("yours", child.name),
+            how_to_ask=f"use send to tell {child.name}, and wait for its result",
             start=start,
             legacy=self._read_legacy(child, has_journal=bool(checkout.read_records(child.session.id))),
         )
@@ -287,7 +288,10 @@ class GitExchange:
             raise OahError(f"the files from which {child.name} started are unknown; delegate to it again")
         patch = read_blob(self._config.blobs, summary.blob) if summary.blob else b""
         return SessionPatch(
-            patch=patch, digest=summary.digest or "", base=base["tree"] if base else checkout.trees.empty
+            patch=patch,
+            digest=summary.digest or "",
+            base=base["tree"] if base else checkout.trees.empty,
+            unfinished=summary.unfinished,
         )
 
     def _read_legacy(self, child: Child, *, has_journal: bool) -> list[ApplyRecord]:

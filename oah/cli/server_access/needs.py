@@ -30,6 +30,8 @@ class Need(Flag):
     """The command leaves runs behind, so the server stays and executes the runs of all sessions."""
     LASTING_SERVER = auto()
     """The command's effect lasts only while a server is running."""
+    OWN_SESSIONS = auto()
+    """Unless it names another session, the command works on the project's own ones, even after a login."""
 
 
 def needs(need: Need, *, with_option: str | None = None) -> Callable[[_F], _F]:
@@ -46,4 +48,5 @@ def read_needs(context: click.Context) -> Need:
     """Return the needs of the invoked command. With `--dry-run`, it only reads."""
     declared: tuple[Need, str | None] = getattr(context.command.callback, _ATTRIBUTE, (Need.DATA, None))
     need, option = declared
-    return Need.DATA if context.params.get("dry_run") or (option and not context.params.get(option)) else need
+    only_reads = context.params.get("dry_run") or (option and not context.params.get(option))
+    return need & Need.OWN_SESSIONS if only_reads else need

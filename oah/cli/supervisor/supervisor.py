@@ -17,10 +17,10 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
+from oah.cli.server_access.connection import EXEC_LOCK_FILE
 from oah.cli.supervisor.caller_key_cache import CallerKeyCache
 from oah.cli.supervisor.control import Handover, read_token, request_caller_keys
 from oah.cli.supervisor.local_api import LocalApi
-from oah.cli.supervisor.stack import EXEC_LOCK_FILE
 from oah.core.model.fleet.served_work import ServedWork
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.sessions import supervision

@@ -45,5 +45,6 @@ def test_stash_that_the_run_popped_is_put_back(tmp_path, stash, agent, user, sta
 def test_session_may_pop_its_own_earlier_stash(tmp_path):
     session = WorktreeSession(tmp_path, create_repository(tmp_path / "repo", {"a": b"1\n"}))
     session.work(TRACKED)
+    assert ["has left the stash" in each for each in session.warnings] == [True]
     session.work("git stash pop -q")
     assert (session.user.shell("git stash list"), session.warnings) == ("", [])

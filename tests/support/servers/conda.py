@@ -5,6 +5,7 @@ import hashlib
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 CACHE = Path.home() / ".cache" / "oah-conda"
@@ -26,6 +27,10 @@ def conda_bin(*packages: str, for_all_users: bool = False) -> Path:
             assert installer, "the system tests need micromamba, mamba or conda on the PATH"
             shutil.rmtree(prefix, ignore_errors=True)
             command = [installer, "create", "-qy", "-p", prefix, "--override-channels", "-c", "conda-forge", *packages]
-            subprocess.run(command, check=True, stdin=subprocess.DEVNULL)
+            subprocess.run(command, check=True, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
             (prefix / ".installed").touch()
     return prefix / "bin"
+
+
+if __name__ == "__main__":
+    print(conda_bin(*sys.argv[1:]))

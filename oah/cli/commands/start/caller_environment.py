@@ -8,8 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import click
-
 from oah.cli.commands.start.provider_settings import has_key_helper
 from oah.cli.commands.start.user_settings import (
     UserSettings,
@@ -71,7 +69,13 @@ class CallerEnvironment:
         self.exported = UserProvider(self._rules, os.environ).choose().values
 
     def session_fields(
-        self, spec: Mapping[str, Any], default_env: Mapping[str, Any], *, shared: bool = False, is_child: bool = False
+        self,
+        spec: Mapping[str, Any],
+        default_env: Mapping[str, Any],
+        data_dir: Path,
+        *,
+        shared: bool = False,
+        is_child: bool = False,
     ) -> dict[str, Any]:
         """Return a new session's `env` with the user's provider variables, and its `metadata`.
 
@@ -97,10 +101,10 @@ class CallerEnvironment:
         if passed:
             source = "environment" if passed.keys() <= self.exported.keys() else "environment and settings"
             recipient = f"the children that run {self._agent}" if is_child else self._agent
-            click.echo(f"passing {', '.join(passed)} from your {source} to {recipient}", err=True)
+            print_once(data_dir, f"passing {', '.join(passed)} from your {source} to {recipient}")
         elif self._names and not env and not read_user_settings(self._layout).login:
             names = ", ".join(self._names)
-            click.echo(f"your environment has none of the variables for {self._agent}: {names}", err=True)
+            print_once(data_dir, f"your environment has none of the variables for {self._agent}: {names}")
         directory, variables = (own | passed).get(self._directory_variable), passed | env
         facts = {EXPORTED_ENDPOINTS: " ".join(chosen.destination), _SETTINGS_DIRECTORY: directory}
         facts[_PREFERS_SETTINGS] = self._rules.endpoint if prefers_settings else ""

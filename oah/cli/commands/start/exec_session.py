@@ -93,9 +93,7 @@ def _choose_permissions(server: ExecServer, session: documents.Session, options:
     if options.asks_for_own:
         return _require_own_permissions(server, session)
     if options.is_typed and not session.get("permissions") and server.use_own_permissions(session) is None:
-        click.echo(
-            "your settings decide what the agent may do; to be asked each time, pass --permissions ask", err=True
-        )
+        server.print_notice("your settings decide what the agent may do; to be asked each time, pass --permissions ask")
         return _show_own_permissions(session)
     return session
 

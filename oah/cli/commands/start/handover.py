@@ -34,7 +34,8 @@ def build_handover(session: documents.Session, data_dir: Path) -> Handover:
         configuration = reader.configuration
         inherited = reader.entries
         distrusts = reader.distrusts_project()
-        print_once(data_dir, *dict.fromkeys(reader.notices), again=not session.get("last_run"))
+        for notice in dict.fromkeys(reader.notices):  # A warning needs attention, so each conversation repeats it.
+            print_once(data_dir, notice, again=notice.startswith("warning:") and not session.get("last_run"))
     caller_keys = caller.build_caller_keys(session, data_dir, program=stamp_program(profile), inherited=inherited)
     of_children = replace(choice, owner="") if user else EnvironmentChoice()
     delegates = {
@@ -65,7 +66,9 @@ def _read_delegate(
     child, env = lead, {}
     if keys is None:
         has_key = profile and profile.proxy and not lead["env"].keys().isdisjoint(profile.proxy.keys)
-        fields = {} if has_key else caller.session_fields({**lead, "env": {}, "metadata": {}}, {}, is_child=True)
+        fields = (
+            {} if has_key else caller.session_fields({**lead, "env": {}, "metadata": {}}, {}, data_dir, is_child=True)
+        )
         env = fields.get("env", {})
         child = {**lead, "agent": agent, "env": env | lead["env"], "metadata": fields.get("metadata", {})}
     if profile is None:

@@ -23,7 +23,8 @@ def login(url: str | None, *, sso: bool, workspace: str | None) -> None:
     """Store the address and key of an API.
 
     The key comes from standard input or a hidden prompt, and is checked first. OAH_API_URL, OAH_API_KEY and an `oah up`
-    of the current project take precedence over the login. With --sso, URL defaults to that of the last login.
+    of the current project take precedence over the login, and `oah exec` stays with a project's own sessions. With
+    --sso, URL defaults to that of the last login.
     """
     from oah.cli.commands.start.browser_login import fetch_key
     from oah.client import Client

@@ -80,7 +80,14 @@ class RunUndo:
                     raise
                 raise self._explain_undone(run, files, undone) from error
         report_outcome(outcome, AppliedSession(name=show_id(run["session_id"])))
+        self._warn_of_staged(files)
         click.echo("to bring these changes back, run: oah session apply --undo", err=True)
+
+    def _warn_of_staged(self, files: Sequence[FilePatch]) -> None:
+        staged = run_git(self._top, "diff", "--cached", "--name-only", "--no-renames", "-z").stdout.split(b"\0")
+        if paths := sorted({os.fsdecode(name) for each in files for name in each.raw_paths if name and name in staged}):
+            command = shlex.join(["git", "-C", str(self._top), "reset", "-q", "--", *paths])
+            print_warning(format_cell(f"the index still has changes of these files; to unstage them, run: {command}"))
 
     def _list_undone(self, files: Sequence[FilePatch]) -> list[FilePatch]:
         """Return the files that are as they were before the run, as far as their changed lines go."""

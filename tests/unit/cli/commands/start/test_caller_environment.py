@@ -47,7 +47,7 @@ class User:
         return CallerEnvironment(agent, self.profiles[agent])
 
     def create(self, exported, *, agent="claude-code-acp", defaults=None, **spec):
-        fields = self.export(exported, agent).session_fields(spec, defaults or {})
+        fields = self.export(exported, agent).session_fields(spec, defaults or {}, self.home)
         env = (defaults or {}) | fields["env"]
         return {"id": "ses_1", "agent": agent, "metadata": {}, **spec, **fields, "env": env}
 
@@ -116,7 +116,7 @@ def test_session_of_an_earlier_release_keeps_the_endpoint_from_its_option(user):
 
 
 def test_stored_key_on_a_running_server_gets_no_exported_endpoint(user):
-    assert user.export({URL: B, TOKEN: "b"}).session_fields({"env": {KEY: STORED}}, {}, shared=True) == {}
+    assert user.export({URL: B, TOKEN: "b"}).session_fields({"env": {KEY: STORED}}, {}, user.home, shared=True) == {}
 
 
 @pytest.mark.parametrize(
