@@ -64,6 +64,8 @@ set -f
     git for-each-ref --format='%(objectname) %(refname)' --merged HEAD --no-merged "$base" refs/heads refs/tags |
         grep -v ' refs/heads/oah/' || :
 } | sort -u > "$state/refs"
+# Git before 2.36 names a stash after the last part of its branch.
+case $(git version) in *' 2.3'[45].*) branches=$(echo "$branches" | sed 's,[^ ]*/,,g') ;; esac
 git stash list --format='%H %gs' |
     { grep -iF -f "$state/stashes-seen" -e "$(printf ' on %s: \n' $branches '(no branch)')" || :; } > "$state/stashes"
 cut -d' ' -f1 "$state/stashes" | sort -u -o "$state/stashes-seen" - "$state/stashes-seen"
