@@ -134,6 +134,17 @@ def test_other_workspaces_are_not_served_where_the_data_is_exposed(
             built.admit("other", needed)
 
 
+@pytest.mark.parametrize(("abi", "is_refused"), [(8, True), (9, False)])
+def test_other_workspaces_are_not_served_where_agents_reach_the_redis_socket(monkeypatch, abi, is_refused):
+    monkeypatch.setattr(sandbox, "find_mechanism", lambda *_: "Landlock")
+    monkeypatch.setattr(sandbox.landlock, "abi_version", lambda: abi)
+    built = sandbox.build_sandbox(Settings(data_dir="/srv/d", redis_url="unix:///srv/redis/socket"))
+    needed = built.authorize_cwd("/project", "other", "ses_1")
+    built.admit("default", needed)
+    with pytest.raises(AgentError, match="serves only") if is_refused else nullcontext():
+        built.admit("other", needed)
+
+
 def test_callers_repository_inside_a_hidden_path_is_accessible_while_it_is_granted(tmp_path):
     repository, granted = tmp_path / "private/shop", []
     settings = Settings(data_dir=tmp_path / "d", worker={"hidden_paths": [repository.parent]})
