@@ -128,6 +128,13 @@ def test_invalid_env_file_is_reported_without_its_contents() -> None:
     assert show("--env-file", "env").stderr == "error: env, line 3: expected NAME=value\n"
 
 
+def test_joined_env_files_with_byte_order_marks_lose_no_setting() -> None:
+    parts = ("OAH_WORKER__NAME=b\r\n", "# Second file\r\n", "OAH_WORKER__SLOTS=13\r\n")
+    Path("env").write_bytes(b"".join(part.encode("utf-8-sig") for part in parts))
+    found = values("--env-file", "env")
+    assert (found["OAH_WORKER__NAME"], found["OAH_WORKER__SLOTS"]) == ("b", 13)
+
+
 def test_procfile_uses_the_platform_variables() -> None:
     os.environ.update(PORT="5000", DATABASE_URL="postgres://db/oah", REDIS_URL="redis://cache")
     commands = dict(line.split(": ") for line in (ROOT / "Procfile").read_text().splitlines())
