@@ -7,7 +7,7 @@ from dataclasses import field, replace
 
 from oah.core.model.record import record
 from oah.core.model.runs.question import Question
-from oah.core.model.sessions.session import Session, guarded_secret_names, secret_names
+from oah.core.model.sessions.session import Session, secret_names
 from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.providers.dummy_keys import is_placeholder_key
@@ -54,14 +54,20 @@ def resolve_variables(session: Session, secrets: Secrets, callers: Mapping[str, 
     return Variables(env, bound, known.including(values) if values else known)
 
 
-def read_former_secrets(session: Session, secrets: Secrets, *, masked: Session | None) -> list[str]:
-    """Read the values of the secrets that only other runs have had. Raises AgentError or Unavailable.
+def read_former_secrets(
+    session: Session, secrets: Secrets, *, masked: frozenset[str]
+) -> tuple[list[str], frozenset[str]]:
+    """Read the secrets that only other runs have had. Raises AgentError or Unavailable.
 
-    Those of `masked`, an earlier state of the session whose mask is still in use, are left out.
+    Those named in `masked`, whose mask is still in use, are left out.
+
+    Returns:
+        The values, and the names that have no value at present.
     """
-    known = secret_names(session) | (set() if masked is None else guarded_secret_names(masked))
-    found = (secrets.resolve_secret(name, session.workspace_id) for name in sorted(session.former_secrets - known))
-    return [secret.value for secret in found if secret is not None]
+    names = sorted(session.former_secrets - secret_names(session) - masked)
+    found = {name: secrets.resolve_secret(name, session.workspace_id) for name in names}
+    values = [secret.value for secret in found.values() if secret is not None]
+    return values, frozenset(name for name, secret in found.items() if secret is None)
 
 
 def mask_result(result: TurnResult, mask: SecretMask) -> TurnResult:
