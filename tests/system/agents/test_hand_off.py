@@ -17,7 +17,7 @@ from tests.support.source import ROOT
 
 pytestmark = pytest.mark.timeout(900)
 
-COMMIT, CLAUDE_NOTE, CODEX_NOTE, SEND, TAKE_BACK = re.findall(
+COMMIT, _, CLAUDE_NOTE, CODEX_NOTE, SEND, TAKE_BACK = re.findall(
     r"```console\n(.*?)```", (ROOT / "docs/how-to/hand-off.md").read_text(), re.DOTALL
 )
 TEXTS = "<commit-message>Finish</commit-message><pr-title>Discounts</pr-title>"

@@ -117,7 +117,7 @@ class Colleague:
         self.click("Continue")
 
     def get_link_from_status_comment(self):
-        env = real_agents.environment(AGENT, self.model.url, self.directory)
+        env = real_agents.environment(AGENT, self.model.url, self.directory, key="dummy-provider-key")
         self.admin.create_workspace("research")
         self.admin.set_secret("GIT", self.gitea.token)
         self.admin.set_secret("ANTHROPIC_API_KEY", env.pop("ANTHROPIC_API_KEY"))

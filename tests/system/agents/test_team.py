@@ -204,7 +204,9 @@ def read_every_route(url, runs, *, reader, admin):
         for route, operations in http.get("/openapi.json").json()["paths"].items():
             if "get" not in operations:
                 continue
-            headers = {"authorization": f"Bearer {reader if operations['get'].get('x-oah-scope') == 'read' else admin}"}
+            # Files are stored unmasked, so the read-only key must not get them.
+            is_for_reader = operations["get"].get("x-oah-scope") == "read" or route.endswith("/archive")
+            headers = {"authorization": f"Bearer {reader if is_for_reader else admin}"}
             for run in runs:
                 ids = {"{run_id}": run["id"], "{session_id}": run["session_id"]}
                 target = re.sub(r"\{\w+\}", lambda name, ids=ids: ids.get(name[0], "1"), route)
