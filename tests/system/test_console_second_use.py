@@ -223,6 +223,16 @@ def test_action_on_all_pages_leaves_out_a_run_that_matches_after_the_preview(pag
     assert client.run(late)["status"] == before
 
 
+def test_requeue_of_all_pages_says_how_to_include_cancelled_runs(page, client):
+    session = client.create_session(agent="noop", labels={"pages": "any"})
+    client.pause_session(session)
+    client.cancel(client.submit(session, "work"))
+    page.goto("#/runs?label=pages%3Dany")
+    button(page, "Requeue all matching").click()
+    expect(page.get_by_role("dialog")).to_contain_text("No items")
+    expect(page.get_by_role("dialog")).to_contain_text("set Status to Cancelled")
+
+
 def test_budget_form_keeps_a_limit_that_was_changed_elsewhere(page, client):
     client.set_budget("default", max_tokens=10**9, max_cost_usd=50)
     save = form(page, "#/settings?tab=budget", "Set budget", max_tokens="2000000000")()

@@ -47,6 +47,7 @@ function MatchingActions({ query: { cursor: _cursor, limit: _limit, ...filter } 
   if (!Object.keys(filter).length) return null;
   const allows = (unfinished) => filter.status?.split(",").some((each) => UNFINISHED.includes(each) === unfinished) ?? true;
   const requeue = requeueMatching(toRequeueFilter(filter));
+  if (!filter.status) requeue.note += " Only failed and timed-out runs are included. For cancelled runs, set Status to Cancelled.";
   return html`${can("run") && allows(true) && html`<${BatchButton} label="Cancel all matching" operation=${cancelMatching(filter)} />`}
     ${can("operate") && allows(false) && html`<${BatchButton} label="Requeue all matching" operation=${requeue} />`}`;
 }
