@@ -7,7 +7,11 @@ import os
 
 from oah.errors import Conflict, Forbidden, NotFound, OahError, PayloadTooLarge
 
-_NOT_A_FILE = (Conflict, "not_a_file", "is not a regular file; links are not followed")
+_NOT_A_FILE = (
+    Conflict,
+    "not_a_file",
+    "is a directory, link or special file, not a regular file; links are not followed",
+)
 _ERRORS: dict[int, tuple[type[OahError], str, str]] = {
     errno.ENOENT: (NotFound, "file_not_found", "does not exist in the session's directory"),
     errno.EISDIR: _NOT_A_FILE,

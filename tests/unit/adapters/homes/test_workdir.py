@@ -55,7 +55,7 @@ def test_read_and_list(directory):
     ("path", "problem"),
     [
         ("missing", "does not exist"),
-        ("sub", "not a regular file"),
+        ("sub", "is a directory, .* not a regular file"),
         ("link", "links are not followed"),
         ("up/outside", "links are not followed|does not exist"),
         ("fifo", "not a regular file|does not exist"),
