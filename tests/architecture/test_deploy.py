@@ -46,12 +46,14 @@ def _known(section: type[BaseModel], prefix: str = "OAH_") -> set[str]:
 
 def test_documented_and_deployed_variables_exist() -> None:
     known = _known(Settings) | OTHER_VARIABLES
+    # The changelog's upgrade steps name the settings that this release has removed.
+    released = (ROOT / "tests/compatibility/interface/settings.txt").read_text().split()
     pages = [*files(under=DEPLOY), *files(".md"), ROOT / "Makefile", ROOT / "Procfile", ROOT / ".ci" / "run"]
     wrong = {
         f"{name(path)}: {variable}"
         for path in pages
         for variable in re.findall(r"\bOAH_[A-Z_]+[A-Z]\b", path.read_text())
-        if variable not in known
+        if variable not in known and not (path.name == "CHANGELOG.md" and variable in released)
     }
     assert not wrong
 

@@ -109,7 +109,7 @@ class MailMachine(RuleBasedStateMachine):
         self.mail = MailDriver(open_store(url), url)
         self.now = 0
         self.boxes: dict[str, ModelBox] = {}
-        self.dead: list[str] = []
+        self.dead: set[tuple[str, str]] = set()
         self.old_leases: list[tuple[str, str]] = []
         self.watermarks: dict[str, tuple[Watermarks, list[str]]] = {}
         for name in NAMES:
@@ -158,7 +158,7 @@ class MailMachine(RuleBasedStateMachine):
         lease = group.leases[message.seq or 0]
         if lease.attempts >= MOST_ATTEMPTS:
             if not self.expired(message):
-                self.dead.append(message.id)
+                self.dead |= {(message.id, name) for name, each in box.groups.items() if each is group}
             del group.leases[message.seq or 0]
             self.done(box, message)
         else:
@@ -451,7 +451,8 @@ class MailMachine(RuleBasedStateMachine):
             assert [each.id for each in self.mail.ready(box.id)] == wanted
             assert [each.id for each in self.mail.store.messages.list_messages(box.id).items] == wanted
         letters = self.mail.store.dead_letters.list_dead_letters(DeadLetterFilter(limit=500)).items
-        assert sorted(each.subject for each in letters) == sorted(set(self.dead))
+        subjects = sorted(each.subject.partition(":")[0] for each in letters)
+        assert subjects == sorted(message_id for message_id, _ in self.dead), "each group has its own dead letter"
         self.mail.audit()
 
 

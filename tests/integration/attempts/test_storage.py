@@ -140,7 +140,7 @@ def test_expired_snapshots_are_collected_without_another_save(site, storage):
     expiring = replace(storage, history=NOW)
     assert (storage.prune()["snapshots"], expiring.prune(dry_run=True)["snapshots"]) == (0, 1)
     assert stored_bytes(site) > 300_000
-    assert expiring.prune() == {"snapshots": 1, "bases": 0} and stored_bytes(site) < 10_000
+    assert expiring.prune() == {"snapshots": 1, "bases": 0, "idle_routes": 0} and stored_bytes(site) < 10_000
 
 
 def test_orphaned_blobs_are_listed_and_deleted_only_on_request(site, storage, command):

@@ -320,7 +320,12 @@ def test_a_host_responds_even_if_the_worker_is_late_in_reading_it():
     """A slow disk or a burst of starts can hold up the thread that reads the host. That must not cost the agents."""
     reader = TerminalReader()  # It is never started.
     connection = Connection(
-        margin_seconds=60, deadman_enabled=True, reader=reader, on_message=print, on_gone=lambda *_: None
+        margin_seconds=60,
+        deadman_enabled=True,
+        kills_worker=False,
+        reader=reader,
+        on_message=print,
+        on_gone=lambda *_: None,
     )
     try:
         connection.open()
