@@ -109,6 +109,7 @@ class MailMachine(RuleBasedStateMachine):
         self.mail = MailDriver(open_store(url), url)
         self.now = 0
         self.boxes: dict[str, ModelBox] = {}
+        self.latest: dict[str, ModelBox] = {}
         self.dead: set[tuple[str, str]] = set()
         self.old_leases: list[tuple[str, str]] = []
         self.watermarks: dict[str, tuple[Watermarks, list[str]]] = {}
@@ -174,7 +175,9 @@ class MailMachine(RuleBasedStateMachine):
         there = self.alive(name)
         assert made.new == (there is None)
         if there is None:
-            self.boxes[name] = ModelBox(made.mailbox.id, self.now + LIFE if name == "b" else None)
+            last = self.latest[name].last if name in self.latest else 0  # An address never reuses a number.
+            ends = self.now + LIFE if name == "b" else None
+            self.boxes[name] = self.latest[name] = ModelBox(made.mailbox.id, ends, last=last)
         assert made.mailbox.id == self.boxes[name].id
 
     @rule(name=st.sampled_from(NAMES))
