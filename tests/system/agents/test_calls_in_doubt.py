@@ -1,6 +1,8 @@
 """Interrupt real agents, and compare the calls that OAH names with the effects that a server outside it has counted."""
 
+import fnmatch
 import json
+import os
 import shutil
 import signal
 import sys
@@ -218,6 +220,11 @@ def test_each_call_in_doubt_is_named(fleet, agent, scenes, point, how):
         assert sorted(scene.outside.effects) == sorted(set() if point == "approval" else {"first", *missing})
 
 
+def has_held_call(disk):
+    """Search with `os.walk`, which skips a directory that is deleted meanwhile."""
+    return any(fnmatch.filter(names, "call.*.held") for _, _, names in os.walk(disk))
+
+
 def test_requeue_safe_lets_no_call_act_while_the_database_cannot_store_it(fleet, scenes):
     usual, safe = scenes
     for scene in scenes:
@@ -229,7 +236,7 @@ def test_requeue_safe_lets_no_call_act_while_the_database_cannot_store_it(fleet,
         connection.execute("LOCK TABLE run_steps IN EXCLUSIVE MODE")
         for scene in scenes:
             scene.model.let_go()
-        eventually(lambda: list(fleet.data_dir.with_name(WORKER).rglob("call.*.held")), within=60, every=0.2)
+        eventually(lambda: has_held_call(fleet.data_dir.with_name(WORKER)), within=60, every=0.2)
         eventually(lambda: usual.outside.effects, within=60, description="the effect of a call that is not held")
         interrupt(fleet, scenes, "kill")
     safe.finish()  # It is quarantined if the killed worker's last write was still committed.
