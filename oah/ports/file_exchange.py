@@ -13,7 +13,7 @@ from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.applies import MergeStart
-from oah.core.model.sessions.delegation import Child, Delivery, GitActivity, Merge, SharedFiles
+from oah.core.model.sessions.delegation import Child, Delivery, GitActivity, Merge, Postponed, SharedFiles
 from oah.core.model.sessions.session import Session
 from oah.core.parsing.patch import FilePatch
 from oah.ports.homes import PreparedHome
@@ -25,7 +25,7 @@ class FileExchange(Protocol):
     Methods raise OahError or OSError, and must not be called concurrently.
     """
 
-    def receive(self, name: str, files: SharedFiles | None) -> Delivery | None:
+    def receive(self, name: str, files: SharedFiles | None) -> Delivery | Postponed | None:
         """Update a child's directory to its lead's commit and files, keeping the work that the lead has not merged.
 
         Returns None if an earlier run has received these files.

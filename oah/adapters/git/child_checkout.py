@@ -31,7 +31,7 @@ from oah.adapters.git.staging import Staging, read_blob
 from oah.adapters.git.trees import Trees, join_paths, show_path
 from oah.adapters.git.working_files import WorkingFiles
 from oah.core.model.runs.run import Run
-from oah.core.model.sessions.delegation import LEAD, Delivery, GitActivity, SharedFiles, SparsePatterns
+from oah.core.model.sessions.delegation import LEAD, Delivery, GitActivity, Postponed, SharedFiles, SparsePatterns
 from oah.core.policy.delegation.merges import name_marker
 from oah.ports.blobs import Blobs
 
@@ -61,7 +61,7 @@ class ChildCheckout:
     name: str
     is_clone: bool
 
-    def receive(self, files: SharedFiles | None) -> Delivery | None:
+    def receive(self, files: SharedFiles | None) -> Delivery | Postponed | None:
         """See `FileExchange`."""
         with self.open_staging() as staging:
             staging.skip_downloads()
@@ -72,6 +72,8 @@ class ChildCheckout:
                 if files is not None and files.get("git_directory"):  # Another host may lack the lead's repository.
                     staging.call_all(*self._connect_history(files), *self._follow_lead(files))
                 return Delivery(**taken["delivery"]) if taken.get("run") == self.run.id else None
+            if start and (operation := staging.call("find_unfinished").decode().strip()):
+                return Postponed(operation)
             if files is None:
                 staging.call("create_repository", "sha1", "")
                 files = SharedFiles(tree=staging.call("g", "mktree").decode().strip(), blob="", directory="")

@@ -33,7 +33,16 @@ from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.applies import WHOLE, ApplyRecord, MergeStart, SessionPatch, order_records
-from oah.core.model.sessions.delegation import LEAD, Child, Delivery, GitActivity, Merge, SharedFiles, SparsePatterns
+from oah.core.model.sessions.delegation import (
+    LEAD,
+    Child,
+    Delivery,
+    GitActivity,
+    Merge,
+    Postponed,
+    SharedFiles,
+    SparsePatterns,
+)
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import shared_files_key
 from oah.core.parsing.patch import FilePatch, split_patch
@@ -74,7 +83,7 @@ class GitExchange:
 
     # --- for a child ---
 
-    def receive(self, name: str, files: SharedFiles | None) -> Delivery | None:
+    def receive(self, name: str, files: SharedFiles | None) -> Delivery | Postponed | None:
         """See `FileExchange`."""
         return self._open_child(name).receive(files)
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from oah.core.model.sessions.delegation import Postponed
 from oah.errors import Conflict
 from tests.support.harnesses.file_exchange import Pair, read_files
 from tests.support.samples.git_repos import create_repository
@@ -20,5 +21,11 @@ def test_childs_unfinished_operation_is_refused_for_its_lead_and_for_a_person(tm
         with pytest.raises(Conflict, match=f"{operation} is unfinished") as refusal:
             apply()
         assert (way in refusal.value.hint, read_files(pair.lead.cwd)) == (True, before)
-    pair.task(f"git {operation} --abort 2>/dev/null || echo own > a")  # A new task keeps only a rebase's state.
-    assert (pair.apply()["conflicts"], pair.lead.read("a")) == ([], "own\n")
+    pair.lead.shell("echo new > b")
+    assert pair.task() == Postponed(operation)
+    with pytest.raises(Conflict, match=f"{operation} is unfinished"):
+        pair.apply()
+    pair.task(f"git {operation} --abort")
+    assert (pair.apply()["conflicts"], pair.lead.read("a"), pair.lead.read("b")) == ([], "own\n", "new\n")
+    pair.task()
+    assert (pair.kid.read("a"), pair.kid.read("b"), pair.change.files) == ("own\n", "new\n", 0)

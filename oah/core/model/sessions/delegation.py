@@ -113,6 +113,13 @@ class Delivery:
     has_pointers: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Postponed:
+    """A delivery that was not made, because it would end the child's unfinished rebase, merge or cherry-pick."""
+
+    operation: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GitActivity:
     """The effects of a child's git commands since it got its lead's files.

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from oah.core.model.runs.error_owners import Owner, get_fault
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run, RunKind, RunStatus, StopReason
-from oah.core.model.sessions.delegation import Child, ChildState, Delivery, GitActivity, Merge, SharedFiles
+from oah.core.model.sessions.delegation import Child, ChildState, Delivery, GitActivity, Merge, Postponed, SharedFiles
 from oah.core.policy.delegation.waits import Deadlock
 from oah.core.policy.monitoring.wait_reasons import WaitReason
 from oah.errors import InvalidRequest
@@ -229,6 +229,14 @@ def list_gaps(
     if files.get("is_partial"):
         listed.append("the lead has a partial clone, so the child cannot read older versions of files that it lacks")
     return listed + ["some of the child's Git LFS files are only pointers"] * delivery.has_pointers
+
+
+def describe_postponed(delivery: Postponed) -> str:
+    """Say why a child has kept its files. Both agents get this sentence."""
+    return (
+        f"the child has not received the lead's current files, because its git {delivery.operation} is unfinished; "
+        "once it has finished or aborted that, its next task brings them"
+    )
 
 
 def brief_child(
