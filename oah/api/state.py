@@ -29,7 +29,7 @@ from oah.ports.store.protocol import AcceptedRun, NewRun
 from oah.ports.store.sessions.short_ids import IdKind
 from oah.runtime.component import ThreadComponent
 from oah.runtime.loop import Loop
-from oah.services.access.short_ids import expand_id
+from oah.services.access.short_ids import expand_actor, expand_id
 from oah.services.runs.submit import commit
 from oah.services.runs.submitter import RunSubmitter
 
@@ -104,6 +104,10 @@ class ApiState:
     def expand_id(self, caller: Principal, kind: IdKind, text: str) -> str:
         """Expand an abbreviated ID from a query or body. Middleware expands those in the path."""
         return expand_id(self.context.store.short_ids, kind, text, caller.workspace_id)
+
+    def expand_actor(self, caller: Principal, text: str) -> str:
+        """Expand `me` or a key's abbreviated ID in an actor filter."""
+        return expand_actor(self.context.store.short_ids, text, caller.workspace_id, caller=caller.actor)
 
     def expand_run_ids(self, caller: Principal, given: Sequence[str]) -> list[RunId]:
         """Expand abbreviated run IDs.

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Annotated
 
 from fastapi import Depends, Query
+from starlette.concurrency import run_in_threadpool
 
 from oah.api.auth import Caller
 from oah.api.dependencies.holds import ListTurn
 from oah.api.schemas.requests import Filter
 from oah.api.state import ApiStateDep
-from oah.core.model.access.actor import CALLER
 from oah.core.policy.access.admission import parse_label_filter
 from oah.ports.store.types import ListFilter
 from oah.services.runs.selection import parse_time
@@ -35,9 +35,9 @@ Actor = Annotated[
 ]
 
 
-async def parse_actor(caller: Caller, actor: Actor = None) -> str | None:
+async def parse_actor(api_state: ApiStateDep, caller: Caller, actor: Actor = None) -> str | None:
     """Return the actor to filter by."""
-    return caller.actor if actor == CALLER else actor
+    return actor and await run_in_threadpool(api_state.expand_actor, caller, actor)
 
 
 ActorFilter = Annotated[str | None, Depends(parse_actor)]

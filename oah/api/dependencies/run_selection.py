@@ -94,7 +94,9 @@ def select_runs(state: ApiState, caller: Principal, given: Mapping[str, Any]) ->
     for name, kind in (("session", IdKind.SESSION), ("parent", IdKind.RUN)):
         if values.get(name) is not None:
             values[name] = state.expand_id(caller, kind, values[name])
-    return parse_selection(values, workspace_id, caller=caller.actor, now=state.context.clock.now())
+    if values.get("actor"):
+        values["actor"] = state.expand_actor(caller, values["actor"])
+    return parse_selection(values, workspace_id, now=state.context.clock.now())
 
 
 def warn_of_unknown_names(response: Response, state: ApiState, selection: RunSelection) -> None:

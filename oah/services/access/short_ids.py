@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 
+from oah.core.model.access.actor import CALLER, split_key_actor
 from oah.core.model.ids import WorkspaceId
 from oah.errors import InvalidRequest
 from oah.ports.store.sessions.short_ids import IdKind, ShortIdStore
@@ -41,3 +42,14 @@ def expand_id(store: ShortIdStore, kind: IdKind, text: str, workspace_id: Worksp
             hint="use more characters, or the end of the ID",
         )
     return matches[0] if matches else text
+
+
+def expand_actor(store: ShortIdStore, text: str, workspace_id: WorkspaceId | None, *, caller: str) -> str:
+    """Return an actor filter with `caller` in the place of `me`, and with a key's full ID. Raises `InvalidRequest`."""
+    if text == CALLER:
+        return caller
+    if not text.startswith("key:"):
+        return text
+    key, name = split_key_actor(text)
+    key = "key:" + expand_id(store, IdKind.KEY, key.removeprefix("key:"), workspace_id)
+    return key if name is None else f"{key}:{name}"

@@ -7,7 +7,6 @@ from dataclasses import asdict, fields
 from datetime import UTC, datetime
 from typing import Any
 
-from oah.core.model.access.actor import CALLER
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
 from oah.core.parsing.values import parse_timestamp
@@ -20,12 +19,10 @@ _TIMES = ("created_after", "since", "until", "ended_since")
 _SHARED_FIELDS = frozenset(each.name for each in fields(ListFilter))
 
 
-def parse_selection(
-    given: Mapping[str, Any], workspace_id: WorkspaceId | None, *, caller: str, now: datetime
-) -> RunSelection:
+def parse_selection(given: Mapping[str, Any], workspace_id: WorkspaceId | None, *, now: datetime) -> RunSelection:
     """Convert a request's filters to a `RunSelection`. Raises `InvalidRequest`.
 
-    IDs in `given` must be full IDs, not abbreviations. `caller` replaces the placeholder `CALLER` in the actor filter.
+    IDs in `given` must be full IDs, not abbreviations, and the actor must have passed `expand_actor`.
     """
     values = {name: value for name, value in given.items() if value is not None}
     status = values.pop("status", ())
@@ -36,8 +33,6 @@ def parse_selection(
     flat["labels"] = list(map(parse_label_filter, _list_labels(flat.get("labels", ()))))
     if "search" in flat:
         flat["search"] = flat["search"].strip()
-    if flat.get("actor") == CALLER:
-        flat["actor"] = caller
     return _build_selection(flat | {name: parse_time(name, flat[name], now) for name in _TIMES if name in flat})
 
 

@@ -44,6 +44,24 @@ def test_sessions_and_runs_name_their_own_actor(apis):
     assert apis.client("foreigner").runs(actor=first) == []
 
 
+def test_every_actor_filter_accepts_an_abbreviated_key(apis):
+    runner, operator = apis.client("runner"), apis.client("operator")
+    session = runner.create_session("shell")
+    runner.submit(session, "one")
+    apis.settle(spend(apis, session, input_tokens=1))
+    runner.pause_session(session)
+    runner.submit(session, "two")
+    short = f"key:{actor_of(apis, 'runner')[-8:]}"
+    found = {
+        "sessions": len(operator.sessions(actor=short)),
+        "runs": len(operator.runs(actor=short, status="queued")),
+        "usage": len(operator.usage(actor=short)["actors"]),
+        "audit": len(operator.audit(actor=short, action="session.paused")),
+        "bulk": len(operator.cancel_many(filter={"actor": short})),
+    }
+    assert found == dict.fromkeys(found, 1)
+
+
 def test_triggered_schedule_names_the_caller(apis):
     schedule = apis.client().create_schedule("nightly", "@daily", run={"input": "x"}, session={"agent": "shell"})
     client = apis.client("operator")

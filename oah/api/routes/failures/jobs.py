@@ -14,7 +14,6 @@ from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_response, page_response, parse_offset
 from oah.api.state import ApiStateDep
 from oah.core import documents
-from oah.core.model.access.actor import CALLER
 from oah.core.model.access.workspace import Scope
 from oah.core.policy.access import admission
 from oah.ports.store.access.audit import AuditFilter, AuditRow
@@ -135,7 +134,7 @@ def list_audit_records(
     found = store.audit_log.list_audit_entries(
         AuditFilter(
             workspace_id=workspace_id,
-            actor=caller.actor if actor == CALLER else actor,
+            actor=actor and api_state.expand_actor(caller, actor),
             action=action,
             subject=subject,
             since=since,
