@@ -159,8 +159,14 @@ def served(api, sqlite_url):
 @pytest.mark.journey
 def test_restart_in_a_fork_answers_with_the_new_run(api, served):
     run = quarantine(served)
-    receipt = api.client().requeue(run.id, start="original")
+
+    def restart():
+        body, headers = {"start": "original"}, {"Idempotency-Key": "restart"}
+        return api.http().post(f"/v1/runs/{run.id}/requeue", json=body, headers=headers).json()
+
+    receipt = restart()
     served.settle()
+    assert restart().get("id") == receipt["id"]
     with pytest.raises(Conflict, match="final response"):
         api.client().requeue(run.id)
     served.driver.settle(served.driver.start(receipt["session_id"]))
