@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Build both targets of the Dockerfile, and complete runs in each with `image_check.sh`.
+# Build both targets of the Dockerfile, and complete runs in each with `image_check.sh`, without a network.
 #
 # Without Docker, this needs root on Debian. It then uses buildah, with local substitutes for the two base images.
 set -euo pipefail
@@ -15,20 +15,22 @@ if command -v docker >/dev/null && docker info >/dev/null 2>&1; then
   for target in base agents; do
     docker build --file deploy/docker/Dockerfile --target "$target" --tag "oah-test-$target" .
     read -ra arguments <<<"${options[$target]}"
-    docker run --rm "${arguments[@]}" "oah-test-$target" bash -c "$check" check "$port" "$target"
+    docker run --rm --network none "${arguments[@]}" "oah-test-$target" bash -c "$check" check "$port" "$target"
   done
   exit
 fi
 
 if ! command -v buildah >/dev/null || ! command -v debootstrap >/dev/null; then
   apt-get -qq update
-  apt-get -qq install --yes --no-install-recommends buildah debootstrap
+  apt-get -qq install --yes --no-install-recommends buildah debootstrap iproute2
 fi
 work=$(mktemp --directory)
 chmod 755 "$work"
 trap 'rm -rf --one-file-system "$work"' EXIT
 export BUILDAH_ISOLATION=chroot
-buildah() { command buildah --root "$work/storage" --runroot "$work/run" --storage-driver vfs "$@"; }
+storage=(--root "$work/storage" --runroot "$work/run" --storage-driver vfs)
+buildah() { command buildah "${storage[@]}" "$@"; }
+with_only_loopback() { unshare --net bash -c 'ip link set lo up && exec "$@"' bash "$@"; }
 
 source tests/system/base_images.sh
 
@@ -36,6 +38,7 @@ for target in base agents; do
   buildah build --pull=never --network host --build-arg NODE_VERSION=local \
     --file deploy/docker/Dockerfile --target "$target" --tag "oah-test-$target" .
   read -ra arguments <<<"${options[$target]}"
-  buildah run --network host "${arguments[@]}" "$(buildah from --pull=never "oah-test-$target")" -- \
+  container=$(buildah from --pull=never "oah-test-$target")
+  with_only_loopback buildah "${storage[@]}" run --network host "${arguments[@]}" "$container" -- \
     tini -s -- bash -c "$check" check "$port" "$target"
 done
