@@ -153,3 +153,39 @@ def test_callers_repository_inside_a_hidden_path_is_accessible_while_it_is_grant
     granted.append(repository)
     rules = built.confinement([]).rules
     assert (rules[str(repository.parent)], rules[str(repository)]) == ("hidden", "write")
+
+
+@pytest.mark.parametrize(
+    ("mechanism", "file", "cwd", "home", "rule", "serves_others"),
+    [
+        ("user namespaces", "etc/key", "project", None, "sealed", True),
+        ("user namespaces", "project/key", "elsewhere", None, "sealed", True),
+        ("user namespaces", "project/key", "project", None, "hidden", False),
+        ("user namespaces", "project/key", "project/src", None, "hidden", False),
+        ("user namespaces", "project/src/key", "project", None, "hidden", False),
+        ("user namespaces", "home/key", "project", None, "sealed", True),
+        ("user namespaces", "home/key", "project", "home", "hidden", True),
+        ("user namespaces", "home/.aws/key", "project", "home", "sealed", True),
+        ("user namespaces", "shared/key", "project", None, "hidden", False),
+        ("user namespaces", "shared/own/key", "project", None, "sealed", True),
+        ("user namespaces", "project/d/key", "project", None, None, True),
+        ("Landlock", "project/key", "project", None, "sealed", True),
+    ],
+)
+def test_credential_file_is_sealed_unless_the_agent_creates_files_beside_it(
+    monkeypatch, tmp_path, mechanism, file, cwd, home, rule, serves_others
+):
+    monkeypatch.setattr(sandbox, "_choose_mechanism", lambda _: mechanism)
+    monkeypatch.setattr(sandbox, "_find_general_gap", lambda _: None)
+    file = tmp_path / file
+    for directory in (file.parent, tmp_path / "project/.git"):
+        directory.mkdir(parents=True)
+    file.write_text("hunter2")
+    worker = {"shared_paths": [tmp_path / "shared"]}
+    settings = Settings(data_dir=tmp_path / "project/d", gateway={"tls_key": str(file)}, worker=worker)
+    built = sandbox.build_sandbox(settings)
+    needed = built.authorize_cwd(f"{tmp_path}/{cwd}", "other", "ses_1")
+    assert built.confinement([needed], home=home and f"{tmp_path}/{home}").rules.get(str(file)) == rule
+    built.admit("default", needed)
+    with nullcontext() if serves_others else pytest.raises(AgentError, match="new version of that file"):
+        built.admit("other", needed)

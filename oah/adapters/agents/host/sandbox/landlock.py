@@ -41,7 +41,7 @@ def restrict_paths(rules: dict[str, str]) -> None:
     rights = _EXECUTE | _WRITE_FILE | _READ_FILE | _CHANGE_ENTRIES
     rights |= (_TRUNCATE if abi >= TRUNCATE_ABI else 0) | (_RESOLVE_UNIX if abi >= SOCKETS_ABI else 0)
     ruleset = _create_ruleset(rights, _SCOPE_SIGNAL if abi >= SIGNALS_ABI else 0)
-    hidden = [path for path, access in rules.items() if access == "hidden"]
+    hidden = [path for path, access in rules.items() if access in ("hidden", "sealed")]
     for path, access in {"/": "write", **rules}.items():
         _grant(ruleset, path, rights if access == "write" else _EXECUTE | _READ_FILE, hidden)
     prctl(PR_SET_NO_NEW_PRIVS, 1)
