@@ -30,11 +30,16 @@ def enter(ports: list[int], parent: int) -> None:
     for listener, port in zip(listeners, ports, strict=True):
         listener.bind(("127.0.0.1", port))
         listener.listen(_BACKLOG)
-    channel = socket.socket(fileno=parent)
+    send(parent, LISTENERS, [each.fileno() for each in listeners])
+
+
+def send(channel: int, message: bytes, descriptors: list[int]) -> None:
+    """Send a message that carries descriptors on a Unix socket. Raises OSError."""
+    wrapper = socket.socket(fileno=channel)
     try:
-        channel.sendmsg([LISTENERS], pack_descriptors([each.fileno() for each in listeners]))
+        wrapper.sendmsg([message], pack_descriptors(descriptors))
     finally:
-        channel.detach()
+        wrapper.detach()
 
 
 def pack_descriptors(descriptors: list[int]) -> list[tuple[int, int, bytes]]:
