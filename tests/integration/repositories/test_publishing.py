@@ -179,6 +179,27 @@ def test_later_work_that_conflicts_with_the_base_is_kept_and_the_remedy_works(se
     assert (session.server.changes(), lines(session)[0]) == ({"app"}, "agent")
 
 
+@pytest.mark.parametrize(("has_published", "code", "turns"), [(True, "repository_not_found", 0), (False, None, 1)])
+def test_turn_does_not_start_on_a_published_branch_that_cannot_be_updated(session, has_published, code, turns):
+    session.run("echo 1 > one", publish=has_published)
+    away = session.server.path.rename(session.server.path.with_name("away"))
+    result = session.run("echo 2 > two", publish=False)
+    assert (result.code, result.turns) == (code, turns)
+    away.rename(session.server.path)
+    assert (session.run("test -e one").error, "one" in session.server.changes()) == (None, True)
+
+
+def test_agent_is_told_that_its_clone_lacks_conflicting_commits(published):
+    session = published(forge=False)
+    session.describe = lambda: None
+    session.run(edit(1, "first"))
+    session.run(edit(1, "agent"), publish=False)
+    assert "may lack commits" not in session.site.agent.turns[-1].text
+    session.server.on(BRANCH, edit(1, "reviewer"))
+    session.run("true", publish=False)
+    assert "may lack commits" in session.site.agent.turns[-1].text
+
+
 def merge_main(edits):
     return f"git merge -q --no-ff --no-commit origin/main 2>&1; {edits}"
 
