@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
@@ -60,6 +61,13 @@ class Worktrees(Protocol):
 
     def is_committed(self, at: Path) -> bool:
         """Return whether the repository holds all of a worktree's work."""
+        ...
+
+    def list_changes(self, at: Path, paths: Sequence[str], *, untracked: bool) -> list[str] | None:
+        """Return the files below `paths` with unstaged edits, or with `untracked` also the new ones that git would add.
+
+        `at` can be any working directory of a session. Returns None if git cannot tell, as outside a checkout.
+        """
         ...
 
     def remove(self, at: Path) -> str | None:

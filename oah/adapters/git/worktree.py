@@ -159,6 +159,18 @@ class GitWorktrees:
         except _GitFailed:
             return False
 
+    def list_changes(self, at: Path, paths: Sequence[str], *, untracked: bool) -> list[str] | None:
+        kinds = ("--modified", "--others", "--exclude-standard") if untracked else ("--modified",)
+        argv = ("git", "--literal-pathspecs", "ls-files", "-z", *kinds, "--", *paths)
+        top = at.parent.resolve() / at.name
+        user = AgentUser(self.uid, self.gid, self.sandbox, offline=True)
+        own = (top, self.state_directory(top))
+        try:
+            done = user.run(argv, cwd=at, env=self._environment(at), timeout=self.timeout, own=own)
+        except OSError:
+            return None
+        return None if done.returncode else os.fsdecode(done.stdout).split("\0")[:-1]
+
     def remove(self, at: Path) -> str | None:
         metadata = self.read_metadata(at)
         if metadata is None or not metadata.made:

@@ -117,6 +117,30 @@ def test_rebuildable_directories_give_way_to_source_and_conversation(moving):
     assert (moving.place.omitted, moving.warnings) == (("~/go/pkg", "target", "~/.cache"), ["files_not_restored"])
 
 
+CHECKOUT = "git init -q; mkdir build target; echo 1 | tee build/kept target/kept; git add .; git commit -qm Start"
+
+
+@pytest.mark.parametrize(
+    ("script", "is_held"),
+    [
+        (f"{CHECKOUT}; {fill('target/large', 400_000)}", False),
+        (f"{CHECKOUT}; {fill('target/large', 400_000)}; echo 2 > target/kept", True),
+        (f"{CHECKOUT}; {fill('target/large', 400_000)}; echo 2 > target/kept; git add target/kept", False),
+        (f"{CHECKOUT}; {fill('build/large', 400_000)}", True),
+        (f"{CHECKOUT}; {fill('build/large', 400_000)}; echo large > .gitignore", False),
+        (fill("build/large", 400_000), True),
+        (fill("~/tmp/large", 400_000), True),
+    ],
+)
+def test_session_does_not_move_without_work_that_was_left_out_to_fit_the_limit(moving, script, is_held):
+    moving.options = {"limit": 300_000, "work_limit": 300_000}
+    moving.run("a", f"echo code > source; {script}")
+    assert moving.warnings == ["files_omitted", *["files_not_saved"] * is_held]
+    if is_held:
+        moving.accept_loss("b")
+    assert moving.run("b", "cat source") == ["code"]
+
+
 def test_directory_that_outgrows_the_limit_uploads_nothing_of_what_is_dropped(moving, monkeypatch):
     monkeypatch.setattr(writer, "PACK_BYTES", 10_000)
     monkeypatch.setattr(SnapshotStore, "discard", lambda store, names: None)
