@@ -115,7 +115,7 @@ class Recovery:
         source = f"the snapshot of {datetime.fromtimestamp(snapshot_timestamp(key), UTC):%Y-%m-%d %H:%M:%S} UTC"
         warnings = self._check(source, exact=key == previous.snapshot and previous.is_saved, missing=missing)
         if not warnings and previous.mode is not HomeMode.ARCHIVED and previous.place and not self._same_host:
-            message = f"{previous.host} is unavailable; the run started from {source}, without any later uploads"
+            message = f"{previous.host} is unavailable; the run started from {source}"
             warnings.append(FileWarning(FileWarningCode.MOVED, message))
         restored = self._restore(key, snapshot, trees)
         self._trees.mark_restored(trees, key)

@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.bootstrap.maintenance.storage_limits import build_storage_upkeep, open_session_storage
 from oah.cli.main import oah
+from oah.core.model.storage.session_file import Upload
 from oah.core.policy.maintenance.retention import RetentionKind
 from oah.errors import Conflict
 from oah.services.maintenance.shared_base_collection import collect_base, list_expired_bases
@@ -213,6 +214,28 @@ def test_other_change_of_the_published_size_keeps_the_session_open(site, storage
     site.client.upload_file(site.session, "app", b"3\n")
     assert site.run()["diff"]["files"] == 0
     assert drain_and_decide(site, storage) == {"ses_1": "unpublished_work"}
+
+
+@pytest.mark.parametrize("is_saved", [False, True])
+def test_local_session_does_not_move_without_an_upload_that_only_its_host_has(site, is_saved):
+    local = {"homes_mode": "local"}
+    site.start_worker("first", settings=local)
+    site.agent.will("echo 1 > own")
+    site.run()
+    site.store.uploads.record_written(site.session, Upload("notes", b"text"))
+    if is_saved:
+        site.run()
+    site.worker.stop()
+    lost = [(site.session, site.store.sessions.get_session(site.session, None).home.place)]
+    site.store.conversations.unbind_homes(lost)  # The leader does this when the wait for the host is over.
+
+    site.start_worker("second", settings=local)
+    run = site.submit()
+    if not is_saved:
+        assert "notes" in str(site.await_hold(run))
+        site.store.conversations.unbind_homes(lost)
+        site.client.resume_session(site.session)
+    assert [each["code"] for each in site.result(run)["file_warnings"]][-1] == "files_moved"
 
 
 def test_stash_or_commit_on_another_branch_keeps_the_session_open(site, storage):

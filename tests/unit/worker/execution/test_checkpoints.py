@@ -40,6 +40,7 @@ def build(*, recorded=(True,), failures=(), restored=None):
     shared = SessionHomes(
         homes=homes,
         conversations=store.conversations,
+        uploads=store.uploads,
         clock=SystemClock(),
         telemetry=NullTelemetry(),
         free_disk_space=bool,
