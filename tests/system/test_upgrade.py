@@ -14,12 +14,15 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from click.testing import CliRunner
 
 from oah import __version__
 from oah.adapters.mock_model import mock_model
 from oah.adapters.sql.migrate import list_revisions
+from oah.cli.main import oah
 from oah.cli.supervisor.process import spawn_child
 from oah.client import KeyedSession
+from oah.core.model.storage.session_file import DIRECTORY_SUFFIX
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import INTERFACE, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
@@ -27,6 +30,7 @@ from tests.support.agents import continuing_agent, real_agents
 from tests.support.harnesses.laptop import laptop as open_laptop
 from tests.support.harnesses.traffic import under_load
 from tests.support.plugins.warm import warm
+from tests.support.samples.file_trees import create_project, describe
 from tests.support.samples.git_repos import git
 from tests.support.servers.gitea import gitea_server
 from tests.support.servers.shifted_clock import ShiftedRedis, shift_python
@@ -59,6 +63,52 @@ class Releases:
             return warm()(words, lifeline=lifeline, env=env, cwd=cwd)
         old_env = {**env, "PYTHONPATH": str(self._directory), "OAH_WORKER__PRESSURE__LOAD": "0"}
         return spawn_child(words, lifeline=lifeline, env=old_env, cwd=self._directory)
+
+
+@pytest.mark.parametrize("old", ["api", "worker-1"])
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_transfers_work_with_an_old_server_or_worker(release, old, start_fleet, tmp_path):
+    releases = Releases(release)
+    fleet = start_fleet(workers=1, lease_seconds=30, env={"OAH_WORKER__PROFILES": "shell"}, starter=releases)
+    client, new = fleet.client, "worker-1" if old == "api" else "api"
+    fleet.kill(new, signal.SIGTERM, reap=90)
+    releases.old = False
+    fleet.restart(new)
+    fleet.children.wait_ready(within=90)
+    fleet.wait_workers(within=90)
+
+    def cli(*words, code=0):
+        result = CliRunner().invoke(oah, ["session", *map(str, words)], env=env)
+        assert result.exit_code == code, result.output
+        return result
+
+    def run(session, script):
+        ended = client.wait(client.submit(session, script), timeout=90)
+        assert ended["status"] == "completed", client.output(ended["id"])
+        return client.output(ended["id"]).split()
+
+    env = {"OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
+    tree = create_project(tmp_path / "in")
+    files = {"bin": None, "bin/run": ("run", False), "plain": ("plain", False), ".": None}
+    if old == "worker-1":
+        files |= dict.fromkeys(("empty", "nested", "nested/empty"))
+        files |= {name + DIRECTORY_SUFFIX: ("", False) for name in ("empty", "nested/empty")}
+    pending, direct = (client.create_session("shell")["id"] for _ in range(2))
+    run(direct, "mkdir -p blocked/plain many; ln -s /etc many/link; touch $(seq -f many/%g 210)")
+    for session in (pending, direct):
+        assert ("skipped in/empty" in cli("upload", session, tree).stderr) == (old == "api")
+        cli("download", session, "in/plain", tmp_path / f"{session}.txt")
+        assert (tmp_path / f"{session}.txt").read_text() == "plain"
+    for session in (client.fork_session(direct)["id"], pending, direct):
+        assert run(session, "find in -type f -perm -100") == ["in/bin/run"]
+        cli("download", session, "in", tmp_path / session)
+        assert describe(tmp_path / session) == files
+
+    assert "skipped many/link" in cli("download", direct, "many", tmp_path).stderr  # It needs a second page.
+    assert len(list((tmp_path / "many").iterdir())) == 210
+    assert "blocked/bin/run" in cli("upload", direct, tree, "blocked", code=4).output
+    cli("download", direct, "missing", tmp_path, code=3)
+    assert "in/bin/run" in cli("show", pending, "--conversation").stdout
 
 
 @pytest.mark.parametrize("disks", ["same", "fresh"])

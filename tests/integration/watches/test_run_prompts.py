@@ -17,7 +17,7 @@ def files(world):
     """Return the content of each file that the last prompt names."""
     run = world.runs()[-1]
     paths = re.findall(r"`(\.git/oah-[^`]+)`", run.input)
-    return {path: world.store.uploads.read_pending(run.session_id, path) for path in paths}
+    return {path: world.store.uploads.read_pending(run.session_id, path).content for path in paths}
 
 
 def everything(world):

@@ -1,6 +1,7 @@
 """Move whole directories through real processes, and refuse input that is too large."""
 
 import gc
+import json
 import os
 import resource
 import subprocess
@@ -12,12 +13,13 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.main import oah
-from oah.core.model.storage.session_file import MAX_PENDING_FILES
-from oah.errors import InvalidRequest
-from oah.ports.file_archive import MAX_UPLOADS, PAGE_BYTES
+from oah.core.model.storage.session_file import MAX_PENDING_FILES, Upload
+from oah.errors import Conflict, InvalidRequest
+from oah.ports.file_archive import BATCH_BYTES, MAX_UPLOADS, PAGE_BYTES, pack_uploads
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import short_directory
 from tests.support.plugins.warm import warm
+from tests.support.samples.file_trees import create_project, describe
 from tests.support.servers.servers_s3 import BUCKET, rclone_environment, seaweedfs
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
@@ -86,12 +88,109 @@ def test_directory_moves_through_snapshots_on_postgresql_and_s3(postgres_server,
         fleet = start_fleet(workers=1, lease_seconds=30, env=rclone_environment(endpoint) | SHELL | stores)
         session = start_session(fleet)
         cli(fleet, "session", "upload", session, tmp_path / "in")
-        fork = fleet.client.fork_session(session)["id"]
-        for each in (session, fork):
+        for each in (session, fork(fleet, session)):
             assert run(fleet, each, "find in -type f -perm -100") == ["in/d0/f0"]
             cli(fleet, "session", "download", each, "in", tmp_path / each)
             assert read_tree(tmp_path / each) == files
         fleet.close()
+
+
+def upload_by_cli(fleet, session, tree):
+    cli(fleet, "session", "upload", session, tree)
+
+
+def upload_by_sdk(fleet, session, tree):
+    fleet.client.upload_archive(session, subprocess.check_output(["tar", "-c", "-C", tree.parent, tree.name]))
+
+
+def download_by_cli(fleet, session, path, into):
+    cli(fleet, "session", "download", session, path, into)
+
+
+def download_by_sdk(fleet, session, path, into):
+    subprocess.run(["tar", "-x", "-C", into], input=fleet.client.download_archive(session, path), check=True)
+
+
+def keep(fleet, session):
+    return session
+
+
+def write(fleet, session):
+    run(fleet, session, "true")
+    return session
+
+
+def fork(fleet, session):
+    return fleet.client.fork_session(session)["id"]
+
+
+def add_pending(fleet, session):
+    assert fleet.client.upload_file(session, "in/plain", "plain")["pending"]
+    return session
+
+
+@pytest.mark.parametrize(("upload", "download"), [(upload_by_cli, download_by_sdk), (upload_by_sdk, download_by_cli)])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param(write, [], id="worker"),
+        pytest.param(keep, [], id="pending"),
+        pytest.param(keep, [write], id="written-by-a-run"),
+        pytest.param(write, [write, fork], id="snapshot"),
+        pytest.param(write, [write, fork, add_pending], id="pending-over-a-snapshot"),
+        pytest.param(write, [fork], id="carried-to-a-fork"),
+        pytest.param(write, [fork, write], id="written-in-a-fork"),
+    ],
+)
+def test_transfer_keeps_executable_bits_and_empty_directories(fleet, tmp_path, upload, download, before, after):
+    tree = create_project(tmp_path / "in")
+    session = before(fleet, fleet.client.create_session("shell")["id"])
+    upload(fleet, session, tree)
+    for step in after:
+        session = step(fleet, session)
+    for path in ("in", "in/bin/run", "in/empty"):
+        (into := tmp_path / path.replace("/", "-").upper()).mkdir()
+        download(fleet, session, path, into)
+        assert describe(next(into.rglob(Path(path).name))) == describe(tmp_path / path)
+    assert fleet.client.files(session, "in/empty") == []
+
+
+@pytest.mark.parametrize("obstacle", ["mkdir in/z", "ln -s a in/z"])
+@pytest.mark.parametrize("way", ["cli", "sdk", "pending"])
+def test_obstacle_stops_an_archive_before_its_first_file(fleet, tmp_path, way, obstacle):
+    session = start_session(fleet, f"mkdir in; echo old > in/a; {obstacle}")
+    (tree := tmp_path / "in").mkdir()
+    for name in "az":
+        (tree / name).write_text("new")
+    if way == "cli":
+        result = cli(fleet, "session", "upload", session, tree, code=4)
+        assert (result.stdout, "'in/z'" in result.stderr) == ("", True)
+    elif way == "sdk":
+        with pytest.raises(Conflict, match="'in/z'"):
+            upload_by_sdk(fleet, session, tree)
+    else:
+        upload_by_cli(fleet, session := fork(fleet, session), tree)
+        assert fleet.client.wait(fleet.client.submit(session, "true"), timeout=90)["error"]["code"] == "upload_failed"
+        fleet.client.discard_uploads(session)
+    assert run(fleet, session, "ls -A in; cat in/a") == ["a", "z", "old"]
+
+
+def test_upload_that_fails_in_a_later_archive_lists_the_stored_files(fleet, tmp_path):
+    session = start_session(fleet, "mkdir -p in/z")
+    (tree := tmp_path / "in").mkdir()
+    for name in "abcz":
+        (tree / name).write_bytes(bytes(BATCH_BYTES // 3))
+    result = cli(fleet, "session", "upload", session, tree, "--json", code=4)
+    assert [each["name"] for each in json.loads(result.stdout)["items"]] == ["in/a", "in/b"]
+    assert "the 2 listed of 4 files were uploaded" in result.stderr
+    assert run(fleet, session, "ls -A in") == ["a", "b", "z"]
+
+
+def test_unforeseen_failure_names_the_files_that_were_written(fleet):
+    session = start_session(fleet)
+    with pytest.raises(Conflict, match=r"^'b' .*written before that: 'a'$"):
+        fleet.client.upload_archive(session, pack_uploads(Upload(path, b"") for path in ("a", "b", "b/c")))
+    assert run(fleet, session, "find . -type f") == ["./a"]
 
 
 def test_sdk_frees_each_archive_without_a_collection(fleet):

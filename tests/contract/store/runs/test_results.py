@@ -145,7 +145,7 @@ def test_rejected_upload_keeps_the_earlier_one(store_driver: StoreDriver) -> Non
             uploads.add(S1, Upload(path, b""))
     with pytest.raises(PayloadTooLarge):
         uploads.add(S1, Upload("a/b", bytes(65 << 20)))
-    assert uploads.read_pending(S1, "a/b") == b"kept"
+    assert uploads.read_pending(S1, "a/b") == Upload("a/b", b"kept")
 
 
 @pytest.mark.parametrize("usage", [Usage(), USAGE])

@@ -15,15 +15,18 @@ import pytest
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
-from oah.adapters.homes.snapshots import writer
+from oah.adapters.homes.snapshots import access, writer
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.homes.snapshots.format import Chunk, Node, Snapshot, Tree, hash_chunk
 from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.adapters.homes.workdir.local import LocalDirectory
 from oah.core.model.sessions.session import SessionState
 from oah.core.model.storage.home import HomeMode, SessionHome
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage.snapshots import needs_disk_space
 from oah.errors import Conflict, NotFound
+from oah.ports.file_archive import PageRequest, read_page
 from tests.support.harnesses.moving_session import MovingSession, shell
 
 
@@ -401,6 +404,18 @@ def test_files_are_read_from_a_snapshot(moving):
         directory.entries("missing")
     with pytest.raises(Conflict):
         directory.read("src/link", content)
+
+
+@pytest.mark.parametrize("window", [1, 3, 100])
+@pytest.mark.parametrize(("path", "after"), [("", ""), ("a", ""), ("a", "a/b"), ("a", "a/z"), ("a.b", ""), ("e", "")])
+def test_page_of_a_snapshot_equals_that_of_its_directory(moving, monkeypatch, window, path, after):
+    monkeypatch.setattr(access, "_WINDOW_ENTRIES", window)
+    moving.run("a", "mkdir -p a/b a/objects e; touch a.b a/b.c a/b/c a/objects/o a/z; ln -s z a/l; chmod +x a/z")
+    saved = BlobSnapshots(moving.blobs, 100).open(moving.session)
+    pages = [io.BytesIO(), io.BytesIO()]
+    saved.pack(PageRequest(path, after), pages[0])
+    LocalDirectory(Path(moving.place.cwd), AgentUser(), 100, (), ()).pack(PageRequest(path, after), pages[1])
+    assert read_page(pages[0].getvalue()) == read_page(pages[1].getvalue())
 
 
 def test_tar_archives_are_restored_and_stay_until_a_snapshot_succeeds(moving):

@@ -125,7 +125,8 @@ _OPERATIONS: tuple[Callable[..., object], ...] = (
     find_in_subdirectories,
     query_database,
     transfers.open_download,
-    transfers.write_upload,
+    transfers.check_uploads,
+    transfers.write_uploads,
     transfers.list_entries,
 )
 
