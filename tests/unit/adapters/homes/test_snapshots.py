@@ -6,6 +6,7 @@ import shutil
 import stat
 import sys
 import tarfile
+import tracemalloc
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -26,6 +27,7 @@ from oah.core.model.storage.home import HomeMode, SessionHome
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage.snapshots import needs_disk_space
 from oah.errors import Conflict, NotFound
+from oah.ports import file_archive
 from oah.ports.file_archive import PageRequest, read_page
 from tests.support.harnesses.moving_session import MovingSession, shell
 
@@ -416,6 +418,29 @@ def test_page_of_a_snapshot_equals_that_of_its_directory(moving, monkeypatch, wi
     saved.pack(PageRequest(path, after), pages[0])
     LocalDirectory(Path(moving.place.cwd), AgentUser(), 100, (), ()).pack(PageRequest(path, after), pages[1])
     assert read_page(pages[0].getvalue()) == read_page(pages[1].getvalue())
+
+
+def measure_first_page(moving, files):
+    """Return the peak memory of a download from a snapshot whose manifest has one pack for each 100 files."""
+    store, manifest = SnapshotStore(moving.blobs, "ses_1"), {}
+    for part in range(files // 100):
+        lines = "\n".join(Node(f"{part}-{number}", stat.S_IFREG, 0, [], "").encode() for number in range(100)).encode()
+        store.write(pack := f"p{files}-{part}", lines)
+        manifest[Chunk(hash_chunk(lines), pack, 0, len(lines)).encode()] = [pack]
+    key = store.commit(Snapshot({"work": Tree("/w", manifest, [], [], [])}, "p", None), files)
+    moving.settle(SessionHome(mode=HomeMode.ARCHIVED, host="h", place="p", cwd="/w", snapshot=key, generation=files))
+    tracemalloc.start()
+    try:
+        BlobSnapshots(moving.blobs, 0).open(moving.session).pack(PageRequest(), io.BytesIO())
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+def test_memory_of_a_download_does_not_grow_with_the_manifest(moving, monkeypatch):
+    monkeypatch.setattr(access, "_WINDOW_ENTRIES", 1000)
+    monkeypatch.setattr(file_archive, "PAGE_BYTES", 1)
+    assert measure_first_page(moving, 10_000) < 1.5 * measure_first_page(moving, 2000)
 
 
 def test_tar_archives_are_restored_and_stay_until_a_snapshot_succeeds(moving):
