@@ -9,6 +9,8 @@ import shlex
 from pathlib import Path
 
 GIT = ("git", "-c", "core.hooksPath=/dev/null", "-c", "core.fsmonitor=false", "-c", "safe.directory=*")
+BRANCH = "oah/{session}"
+"""The branch of a session's worktree."""
 BASE_REF = "refs/oah/base"
 """The commit at which OAH checked out a session's repository, or from which it restarted after a merge."""
 UPSTREAM_REF = "refs/oah/upstream"

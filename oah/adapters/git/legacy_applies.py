@@ -20,7 +20,6 @@ from contextlib import suppress
 from typing import Any
 
 from oah.adapters.git.trees import Trees
-from oah.core.model.runs.report import DiffSummary
 from oah.core.model.sessions.applies import WHOLE, ApplyRecord, ApplyReport, SessionPatch, read_entries
 from oah.core.model.sessions.delegation import Child
 from oah.core.parsing.patch import FilePatch, split_patch
@@ -59,6 +58,8 @@ def encode_lead_record(child: Child, outcome: ApplyReport) -> bytes:
 
     Release 0.10.0 cannot read the journal's trees after a rollback. It uses this record if that lacks `is_copy`.
     """
+    from oah.core.model.runs.report import DiffSummary  # noqa: PLC0415 - it would slow `oah session apply`
+
     change = child.change or DiffSummary()
     missing = "000000 " + "0" * len(change.base or "")
     record = {

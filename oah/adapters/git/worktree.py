@@ -19,7 +19,7 @@ from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 
-from oah.adapters.git.command import GIT, git_environment
+from oah.adapters.git.command import BRANCH, GIT, git_environment
 from oah.adapters.git.user_config import read_user_config
 from oah.adapters.homes.layout import discard, mark_for_deletion, sidecar
 from oah.adapters.homes.workdir.agent_user import AgentUser
@@ -30,7 +30,6 @@ from oah.ports.sandbox import Sandbox
 from oah.ports.worktrees import WorktreeMetadata
 
 log = logging.getLogger(__name__)
-BRANCH = "oah/{session}"
 HISTORY_COMMITS = 100
 """How far a worker's clone may be behind a session's base commit."""
 _TEMPORARY_REFS = ("refs/stash", "refs/bisect/", "refs/rewritten/", "refs/worktree/")

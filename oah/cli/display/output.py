@@ -201,8 +201,8 @@ def print_table(items: Iterable[_Item], columns: Sequence[Column[_Item]], *, err
         max(len(headers[i]), *(len(row[i]) for row in rows)) if rows else len(headers[i]) for i in range(len(headers))
     ]
     click.secho("  ".join(h.ljust(w) for h, w in zip(headers, widths, strict=True)).rstrip(), bold=True, err=err)
-    for row in rows:
-        click.echo("  ".join(_colour_cell(v, w) for v, w in zip(row, widths, strict=True)).rstrip(), err=err)
+    lines = ("  ".join(_colour_cell(v, w) for v, w in zip(row, widths, strict=True)).rstrip() for row in rows)
+    click.echo("".join(f"{line}\n" for line in lines), nl=False, err=err)
 
 
 def append_table(items: Sequence[_Item], columns: Sequence[Column[_Item]]) -> None:

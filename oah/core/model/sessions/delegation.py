@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, NotRequired, TypedDict, cast
+from typing import TYPE_CHECKING, Any, NotRequired, TypedDict, cast
 
 from oah.core.model.ids import SessionId
-from oah.core.model.runs.report import DiffSummary
-from oah.core.model.runs.run import Run
-from oah.core.model.sessions.session import Session
 from oah.core.options import DELEGATED
+
+if TYPE_CHECKING:  # `oah session apply` imports this module, and needs none of these.
+    from oah.core.model.runs.report import DiffSummary
+    from oah.core.model.runs.run import Run
+    from oah.core.model.sessions.session import Session
 
 SERVER_NAME = "oah"
 """The name of the tools' MCP server in an agent's program."""

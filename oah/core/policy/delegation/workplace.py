@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING
 
 from oah.core.model.sessions.delegation import (
     Child,
@@ -16,9 +17,11 @@ from oah.core.model.sessions.delegation import (
     get_latest_files,
     read_delegated,
 )
-from oah.core.model.sessions.session import Session
 from oah.core.policy.sessions.path_rules import Original
 from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
+
+if TYPE_CHECKING:
+    from oah.core.model.sessions.session import Session
 
 _NOT_COPIED = ("__pycache__", "*.pyc", ".*_cache", ".hypothesis", ".DS_Store", "worktrees", ".worktrees")
 """The ignored names that a child does not copy from its lead: caches, and directories of other checkouts."""

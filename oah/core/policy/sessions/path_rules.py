@@ -13,10 +13,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from itertools import pairwise
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from oah.core.model.sessions.delegation import read_delegated
-from oah.core.model.sessions.session import Session
+
+if TYPE_CHECKING:
+    from oah.core.model.sessions.session import Session
 
 _RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)(?:\((.*)\))?", re.DOTALL)
 _SEARCH_TOOLS = ("Glob", "Grep")
