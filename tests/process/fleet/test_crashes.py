@@ -74,9 +74,9 @@ class Wires:
 
     def __call__(self, directory: Path, url: str, redis: RealServer) -> Own:
         """Start the proxies and return the victim's settings."""
-        self.redis = Wire(directory / "r", redis.socket, RedisReplies)
-        parts = conninfo_to_dict(url)
         (directory / "p").mkdir()
+        self.redis = Wire(directory / "p/r", redis.socket, RedisReplies)
+        parts = conninfo_to_dict(url)
         name = f".s.PGSQL.{parts.get('port') or 5432}"
         self.sql = Wire(directory / "p" / name, Path(str(parts["host"])) / name, Commits)
         database = url.replace(str(parts["host"]), str(directory / "p"))
