@@ -2,14 +2,25 @@
 
 import sqlite3
 from contextlib import closing
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
+
+import pytest
 
 from oah.core.model.fleet.capacity import Crowding, Limit, Room
 from oah.core.model.ids import SessionId, WorkspaceId
+from oah.core.model.scaling.pods import Losses, LostPod, NewWorkers, Obstacle
 from oah.core.model.sessions.session import HoldReason
+from oah.core.policy.scaling import lost_pods, pod_start
+from oah.ports.store.fleet.scaling import NewDecision, ScaleOutcome
 from oah.services.monitoring.problems import list_problems
 from tests.support import eventually
 from tests.support.harnesses.run_requests import new_session, problem, submit
+
+
+def backdate_runs(api):
+    """Let each run have waited for two minutes."""
+    with closing(sqlite3.connect(api.store_url.removeprefix("sqlite:///"))) as connection, connection:
+        connection.execute("UPDATE runs SET created_at = created_at - 120e6, queued_at = queued_at - 120e6")
 
 
 def test_workspace_recovery_settings_can_be_set_and_cleared(api):
@@ -89,6 +100,37 @@ def test_paused_pool_without_workers_is_no_problem(api):
         eventually(lambda: not lacks_workers())
 
 
+@pytest.mark.parametrize(
+    ("state", "command"),
+    [("plain", "worker run"), ("starting", "controller decisions"), ("lost", "controller decisions")],
+)
+def test_scaled_pool_that_lacks_pods_is_not_told_to_start_a_worker_by_hand(api, state, command):
+    losses = Losses((LostPod("w-0", "a", "", Obstacle.NODE_SILENT),), "oah", fill_maximum=True)
+    detail = {
+        "plain": {},
+        "starting": pod_start.write_detail({}, NewWorkers(can_start=True, reason="Pending")),
+        "lost": lost_pods.write_detail({}, losses, datetime.fromtimestamp(api.store.now(), UTC)),
+    }[state]
+    fields = {
+        "pool": "default",
+        "target": "kubernetes",
+        "holder": "one",
+        "current": 0,
+        "desired": 1,
+        "reason": "bounds",
+    }
+    api.store.scaling.add_decision(NewDecision(id="scl_1", outcome=ScaleOutcome.SCALED, detail=detail, **fields))
+    with api.http() as http:
+        submit(http, new_session(http)["id"])
+    backdate_runs(api)
+
+    def find():
+        problems = list_problems(api.store, api.broker, None, lease=timedelta(seconds=30))
+        return [each.commands for each in problems if each.kind == "no_workers"]
+
+    assert eventually(find) == [(f"oah {command} --pool default",)]
+
+
 def test_only_the_workspace_with_the_waiting_runs_lacks_room_and_is_named(api):
     crowding = Crowding({WorkspaceId("default"): 26}, other_limits={})
     api.report_worker(slots=3, busy=0, waiting=26, limits={"shell": Room(0, Limit.WAITING)}, crowding=crowding)
@@ -96,8 +138,7 @@ def test_only_the_workspace_with_the_waiting_runs_lacks_room_and_is_named(api):
     held, free = (each.submit(each.create_session("shell"), "true")["id"] for each in (heavy, steady))
     assert heavy.run(held)["wait_reason"]["limited_by"] == ["waiting"]
     assert steady.run(free)["wait_reason"]["code"] == "no_leader"
-    with closing(sqlite3.connect(api.store_url.removeprefix("sqlite:///"))) as connection, connection:
-        connection.execute("UPDATE runs SET created_at = created_at - 120e6, queued_at = queued_at - 120e6")
+    backdate_runs(api)
     problems = list_problems(api.store, api.broker, None, lease=timedelta(seconds=30))
     [found] = [each for each in problems if each.kind == "long_waits"]
     assert (found.cause, found.culprit, found.workspace, found.runs) == ("waiting_runs", "default", "default", 1)

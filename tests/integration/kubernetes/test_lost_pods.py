@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from oah.core.policy.scaling import lost_pods
+from oah.core.policy.scaling import lost_pods, pod_start
 from oah.services.scaling.autoscaler import SingleUsePool
 from tests.support.harnesses.kube_world import KubeWorld
 from tests.support.harnesses.scale_world import bounds
@@ -152,3 +152,37 @@ def test_single_use_pool_keeps_its_spare_beside_a_lost_pod(world_of):
     pool = SingleUsePool(spares=1, delete_worker=world.end, keep_pods=lambda *_: None)
     world.play(world.leader(bounds(0, 4), single_use=pool), 3)
     assert (world.size, world.live) == (2, 1)
+
+
+@pytest.mark.parametrize("kind", ["StatefulSet", "Deployment"])
+def test_substitute_stays_until_the_worker_of_a_returned_node_reports(world_of, kind):
+    world = world_of(kind)
+    [name] = world.units
+    leader = world.leader(bounds(1, 4))
+    world.passes(leader)
+    world.lose(name, NODE_SILENT)
+    world.play(leader, 3)
+    world.lose(name, pod_statuses.NEVER_READY)
+    world.play(leader, 3)
+    assert (world.size, world.live, [each.cause for each in world.losses.pods]) == (2, 1, ["not_started"])
+    world.units[name].silent, world.faults = False, {}
+    world.play(leader, 2)
+    assert (world.size, world.live, world.losses) == (1, 1, None)
+
+
+@pytest.mark.parametrize(("status", "minutes"), [(NO_IMAGE, 1), (pod_statuses.NEVER_READY, 6)], ids=["fails", "hangs"])
+def test_returned_pod_that_does_not_start_is_no_longer_lost(world_of, status, minutes):
+    world = world_of()
+    leader = world.leader(bounds(1, 4))
+    world.lose(FIRST, NODE_SILENT)
+    world.play(leader, 2)
+    world.lose(FIRST, status)
+    world.play(leader, minutes)
+    assert world.losses is None
+
+
+def test_lost_pod_is_not_reported_as_a_new_worker_that_cannot_start(world_of):
+    world = world_of()
+    world.lose(FIRST, VOLUME_ELSEWHERE)
+    world.play(world.leader(bounds(1, 4)), 7)
+    assert (world.live, len(world.losses.pods), pod_start.read_detail(world.decisions()[-1].detail)) == (1, 1, None)

@@ -16,15 +16,17 @@ def find_lost_pods(losses: Mapping[str, Losses]) -> Iterator[DetectedProblem]:
     """Yield a problem for each lost pod. One that is only finishing its runs counts if it can have no substitute."""
     for pool, found in losses.items():
         for pod in (each for each in found.pods if found.fill_maximum or each.cause is not Obstacle.LEAVING):
-            place = f"{pod.name} on {pod.node or 'no node'}"
+            place = f", on node {pod.node}," if pod.node else ""
             effect = _FULL if found.fill_maximum else "The pool does not count it as capacity"
             is_error = found.fill_maximum and pod.cause is not Obstacle.LEAVING
             yield DetectedProblem(
                 kind=ProblemKind.LOST_POD,
                 cause=pod.cause.value,
-                culprit=place,
+                culprit=f"{pod.name} on {pod.node}" if pod.node else pod.name,
                 pool=pool,
-                summary=f"pod {place} of pool {pool} takes no runs: {_explain(pod, found.namespace)}. {effect}",
+                summary=(
+                    f"pod {pod.name} of pool {pool}{place} takes no runs: {_explain(pod, found.namespace)}. {effect}"
+                ),
                 commands=(_format_kubectl("-n", found.namespace, "describe", "pod", pod.name),),
                 checks={ProblemKind.LOST_POD.value: Severity.ERROR if is_error else Severity.WARNING},
             )
@@ -45,9 +47,12 @@ def _explain(pod: LostPod, namespace: str) -> str:
         case Obstacle.VOLUME_ELSEWHERE:
             # Both return at once under the same names, so kubectl would wait for ever.
             cure = _format_kubectl("-n", namespace, "delete", "--wait=false", f"pvc/{pod.claim}", f"pod/{pod.name}")
-            return f"no node with room can reach its volume. If the volume's zone is lost for good, run `{cure}`"
+            return (
+                "no node with room can reach its volume. Add a node in the volume's zone."
+                f" If that zone is lost for good, run `{cure}`, which deletes its unsaved files"
+            )
         case Obstacle.NOT_STARTED:
-            return "it replaces an earlier pod and has not started, as when its volume waits to detach from a lost node"
+            return "its worker has not started again yet, as when its volume waits to detach from a lost node"
     assert_never(pod.cause)
 
 

@@ -18,6 +18,8 @@ REFRESH_INTERVAL = timedelta(minutes=1)
 """How often the leader confirms a record of lost pods."""
 _MAX_AGE = 3 * REFRESH_INTERVAL
 """An older record is void, because no controller scales its pool any more."""
+RETURN_PATIENCE = timedelta(minutes=5)
+"""How long a lost pod keeps its substitute while it starts again. The chart's startup probe allows as long."""
 _LOST = "lost"
 
 
@@ -27,6 +29,7 @@ def find_lost(
     *,
     earlier: Mapping[str, Obstacle],
     have_worked: Collection[str],
+    starting: Collection[str],
     patience: timedelta,
     is_reliable: bool,
 ) -> list[LostPod]:
@@ -37,6 +40,7 @@ def find_lost(
         places: The pods by name.
         earlier: The causes of the pods that were lost in the last pass. They stay lost until a worker reports.
         have_worked: The names under which a worker has reported. A StatefulSet gives them to its replacements.
+        starting: The pods without an obstacle whose workers may still report.
         patience: How long a worker may be silent.
         is_reliable: Whether the registry's silence can be believed.
     """
@@ -45,15 +49,15 @@ def find_lost(
     causes: dict[str, Obstacle] = {}
     for member, place in staying:
         has_worked = member.name in have_worked or member.name in earlier
+        is_returning = member.name in earlier and member.name in starting
+        obstacle = Obstacle.NOT_STARTED if is_returning else place.obstacle
         if member.report is not None:
-            if place.obstacle is Obstacle.TERMINATING and member.is_unschedulable and not member.idle:
+            if obstacle is Obstacle.TERMINATING and member.is_unschedulable and not member.idle:
                 causes[member.name] = Obstacle.LEAVING
-        elif place.obstacle is None:
+        elif obstacle is None:
             continue
-        elif member.silent >= patience and _explains_silence(
-            place.obstacle, has_worked=has_worked, is_reliable=is_reliable
-        ):
-            causes[member.name] = place.obstacle
+        elif member.silent >= patience and _explains_silence(obstacle, has_worked=has_worked, is_reliable=is_reliable):
+            causes[member.name] = obstacle
         elif member.name in earlier:
             causes[member.name] = earlier[member.name]
     # A substitute can land on a node that is cut off from the stores. One more is tried for each such node.

@@ -21,7 +21,10 @@ def find(cause, *, is_full=False, node="n1"):
         ("node_silent", f"its node does not respond, {DELETE}"),
         ("worker_silent", DRAIN),
         ("beside_silent", DRAIN),
-        ("volume_elsewhere", "`kubectl -n oah delete --wait=false pvc/data-w-0 pod/w-0`"),
+        (
+            "volume_elsewhere",
+            "`kubectl -n oah delete --wait=false pvc/data-w-0 pod/w-0`, which deletes its unsaved files",
+        ),
         ("not_started", "waits to detach from a lost node"),
     ],
 )
@@ -48,4 +51,10 @@ def test_problem_says_when_lost_pods_fill_the_maximum(cause, is_full, severities
 
 def test_leaving_pod_without_a_node():
     [problem] = find("leaving", is_full=True, node="")
-    assert problem.summary.startswith("pod w-0 on no node of pool gpu takes no runs: it is finishing its runs")
+    assert problem.summary.startswith("pod w-0 of pool gpu takes no runs: it is finishing its runs")
+    assert problem.culprit == "w-0"
+
+
+def test_summary_names_the_node_and_puts_the_harmless_cure_first():
+    assert find("terminating")[0].summary.startswith("pod w-0 of pool gpu, on node n1, takes no runs")
+    assert "Add a node in the volume's zone. If that zone is lost" in find("volume_elsewhere", node="")[0].summary

@@ -19,7 +19,7 @@ LOSSES = Losses((LostPod("a", "node", "data-a", Obstacle.TERMINATING),), "oah", 
 def find(obstacles, *, seconds=60, **facts):
     members = [Member(name=name, silent=timedelta(seconds=seconds)) for name in obstacles]
     places = {name: PodPlace(name, "node", "", each and Obstacle(each)) for name, each in obstacles.items()}
-    facts = {"earlier": {}, "have_worked": (), "is_reliable": True} | facts
+    facts = {"earlier": {}, "have_worked": (), "starting": (), "is_reliable": True} | facts
     return {each.name: each.cause for each in find_lost(members, places, patience=MINUTE, **facts)}
 
 
@@ -39,6 +39,9 @@ def find(obstacles, *, seconds=60, **facts):
         ("not_started", {"earlier": {"a": Obstacle.LEAVING}}, "not_started"),
         ("not_started", {"earlier": {"a": Obstacle.BESIDE_SILENT}}, None),
         (None, {"have_worked": {"a"}, "earlier": {"a": Obstacle.LEAVING}}, None),
+        (None, {"starting": {"a"}, "earlier": {"a": Obstacle.NODE_SILENT}}, "not_started"),
+        (None, {"starting": {"a"}, "earlier": {"a": Obstacle.LEAVING}, "seconds": 0}, "leaving"),
+        (None, {"starting": {"a"}, "have_worked": {"a"}}, None),
     ],
 )
 def test_silent_pod_is_lost_if_a_new_one_would_not_share_its_cause(obstacle, facts, cause):
@@ -74,7 +77,7 @@ def test_record_is_stored_in_plain_json(is_full):
 
 def find_among(members, **obstacles):
     places = {name: PodPlace(name, "node", f"data-{name}", obstacle) for name, obstacle in obstacles.items()}
-    return find_lost(members, places, earlier={}, have_worked=(), patience=MINUTE, is_reliable=True)
+    return find_lost(members, places, earlier={}, have_worked=(), starting=(), patience=MINUTE, is_reliable=True)
 
 
 @pytest.mark.parametrize("obstacle", [None, Obstacle.TERMINATING])
