@@ -80,7 +80,7 @@ class Response:
     Attributes:
         thought_tokens: Reasoning tokens to report in the Google API, in addition to `TOKENS`.
         error: The code and message to send with `status`, instead of those in `ERRORS`.
-        tool: The tool to call, as `NAME` or `NAMESPACE.NAME`.
+        tool: The tool to call, as `NAME` or `NAMESPACE.NAME`. In Anthropic's API, `text` precedes the call.
         arguments: A JSON object, or text for a free-form tool.
         stop: Why the text ends. With `disconnect`, the stream closes before its final event.
     """
@@ -234,22 +234,25 @@ def _responses(answer: Response, number: int) -> tuple[Json, list[Event]]:
 
 def _messages(answer: Response, number: int) -> tuple[Json, list[Event]]:
     head = {"id": f"msg_{number}", "type": "message", "role": "assistant", "model": MODEL, "stop_sequence": None}
+    blocks: list[tuple[Json, Json, list[Json]]] = []
+    reason = "tool_use" if answer.tool else {"length": "max_tokens", "filter": "refusal"}.get(answer.stop, "end_turn")
+    if answer.text or not answer.tool:
+        deltas: list[Json] = [{"type": "text_delta", "text": piece} for piece in answer.pieces]
+        blocks.append(({"type": "text", "text": answer.text}, {"type": "text", "text": ""}, deltas))
     if answer.tool:
-        block: Json = {"type": "tool_use", "id": f"toolu_{number}", "name": answer.tool, "input": answer.arguments}
-        empty = {**block, "input": {}}
+        call: Json = {"type": "tool_use", "id": f"toolu_{number}", "name": answer.tool, "input": answer.arguments}
         deltas = [{"type": "input_json_delta", "partial_json": json.dumps(answer.arguments)}]
-        reason = "tool_use"
-    else:
-        block, empty = {"type": "text", "text": answer.text}, {"type": "text", "text": ""}
-        deltas = [{"type": "text_delta", "text": piece} for piece in answer.pieces]
-        reason = {"length": "max_tokens", "filter": "refusal"}.get(answer.stop, "end_turn")
+        blocks.append((call, {**call, "input": {}}, deltas))
     usage = {"input_tokens": TOKENS, "output_tokens": TOKENS}
-    whole = {**head, "content": [block], "stop_reason": reason, "usage": usage}
+    whole = {**head, "content": [block for block, _, _ in blocks], "stop_reason": reason, "usage": usage}
     events: list[Json] = [
-        {"type": "message_start", "message": {**head, "content": [], "stop_reason": None, "usage": usage}},
-        {"type": "content_block_start", "index": 0, "content_block": empty},
-        *({"type": "content_block_delta", "index": 0, "delta": delta} for delta in deltas),
-        {"type": "content_block_stop", "index": 0},
+        {"type": "message_start", "message": {**head, "content": [], "stop_reason": None, "usage": usage}}
+    ]
+    for index, (_, empty, deltas) in enumerate(blocks):
+        events.append({"type": "content_block_start", "index": index, "content_block": empty})
+        events += ({"type": "content_block_delta", "index": index, "delta": delta} for delta in deltas)
+        events.append({"type": "content_block_stop", "index": index})
+    events += [
         {"type": "message_delta", "delta": {"stop_reason": reason, "stop_sequence": None}, "usage": usage},
         {"type": "message_stop"},
     ]

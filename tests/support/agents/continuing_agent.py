@@ -1,8 +1,8 @@
 """A small ACP program that continues an interrupted turn from its transcript.
 
-A prompt is a JSON list of shell commands. A command that starts with `ASK ` needs permission. After a notice from OAH,
-the program runs the commands whose results the transcript lacks. `BEFORE_LOAD` is a command that runs before it loads a
-conversation.
+A prompt is a JSON list of shell commands. A command that starts with `ASK ` needs permission, and one that starts
+with `SAY ` is a message. After a notice from OAH, the program runs the commands whose results the transcript lacks.
+A comment describes its command. `BEFORE_LOAD` is a command that runs before it loads a conversation.
 """
 
 import json
@@ -13,6 +13,7 @@ from pathlib import Path
 
 NAME = "continuing"
 ASK = "ASK "
+SAY = "SAY "
 TRANSCRIPT = Path.home() / "conversation.jsonl"
 PROFILE = f"""name = "{NAME}"
 kind = "acp"
@@ -69,8 +70,14 @@ def run_turn(prompt):
     if not prompt.startswith("[OAH]"):
         log(commands=json.JSONDecoder().raw_decode(prompt)[0])
     for text in find_remaining_commands():
+        if text.startswith(SAY):
+            update("agent_message_chunk", content={"type": "text", "text": text.removeprefix(SAY)})
+            log(finished=text)
+            continue
         command, call_id = text.removeprefix(ASK), os.urandom(8).hex()
         call = {"toolCallId": call_id, "kind": "execute", "rawInput": {"command": command, "cwd": str(Path.cwd())}}
+        if description := command.partition(" # ")[2]:
+            call["rawInput"]["description"] = description
         update("tool_call", title=command, **call)
         if text.startswith(ASK) and not is_allowed(call):
             return "cancelled"

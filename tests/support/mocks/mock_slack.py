@@ -150,7 +150,7 @@ class MockSlack:
         self._send({"type": "interactive", "envelope_id": uuid.uuid4().hex, "payload": payload | {"message": message}})
 
     def list_posts(self, root, kind="", channel=CHANNEL):
-        """Return the app's messages in a thread whose mark has a kind: `start`, `q`, `refused`, or `2` for an end."""
+        """Return the app's posts whose mark has a kind: `start`, `before`, `q`, `refused`, or `2` for an end."""
         with self._lock:
             own = [json.loads(json.dumps(each)) for each in self.messages[channel, root] if each.get("bot_id") == BOT]
         return [each for each in own if read_mark(each).split(":", 2)[2].startswith(kind)]
@@ -291,13 +291,13 @@ class MockSlack:
     def _store(self, blocks):
         if find_invalid(blocks):
             raise Refused("invalid_blocks")
-        stored = [
-            {"type": "rich_text", "elements": [{"type": "text", "text": each["text"]}]}
-            if each["type"] == "markdown"
-            else each
-            for each in blocks
-        ]
+        stored = [_convert_markdown(each["text"]) if each["type"] == "markdown" else each for each in blocks]
         return [{"block_id": uuid.uuid4().hex[:5]} | each for each in stored]
+
+
+def _convert_markdown(text):
+    section = {"type": "rich_text_section", "elements": [{"type": "text", "text": text}]}
+    return {"type": "rich_text", "elements": [section]}
 
 
 def read_mark(message):

@@ -2,6 +2,7 @@
 
 from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.policy.slack import posts
+from oah.core.policy.slack.wording import Ahead
 from oah.errors import InvalidRequest
 
 CONSOLE = "https://oah.example"
@@ -26,8 +27,9 @@ def list_samples():
     ]
     waiting = RUN | {"metadata": {"slack": ORIGIN | {"left_out": ["large.bin"]}}}
     return [
-        posts.write_status(waiting, (), CONSOLE, is_behind_question=True),
+        posts.write_status(waiting, (), CONSOLE, ahead=Ahead.ASKING),
         posts.write_status(ENDED, (), CONSOLE),
+        *posts.write_explanation(RUN, 1, ["I need to **migrate**."], CONSOLE),
         *asked,
         *(posts.remove_buttons(each, "Answered.") for each in asked),
         *write_reply("**Done**", cost=1.5, metadata={"slack": ORIGIN}),

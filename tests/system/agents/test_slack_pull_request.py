@@ -4,6 +4,7 @@ import json
 import tempfile
 import threading
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -41,7 +42,7 @@ class Model(MockModel):
         is_lead = REQUEST in seen
         for sign, tool, arguments in LEAD if is_lead else [("1 rule", "shell", "echo half up > rule && wc -l rule")]:
             if sign not in seen:
-                return call_tool(tool, arguments, is_codex=False)
+                return replace(call_tool(tool, arguments, is_codex=False), text=f"Next comes {tool}.")
         return Response("The rounding is fixed." if is_lead else "The rule exists.")
 
 
@@ -74,13 +75,14 @@ def test_mention_becomes_a_reviewed_pull_request(fleet, gitea):
             fleet.client.watch_repository("shop", workspace=team.workspace)
             with team.serve(rules=AccessRules(channels={CHANNEL: "shop"})):
                 root = slack.mention(REQUEST)
-                for number, text in ((1, "An agent that is helping me asks this"), (2, "+half up")):
+                for number, text, tool in ((1, "An agent that is helping me asks", "shell"), (2, "+half up", "apply")):
                     question = slack.await_posts(root, "q", number, within=200)[-1]
                     assert text in read_text(question)
+                    assert read_text(slack.list_posts(root, "before")[-1]).startswith(f"Next comes {tool}.")
                     slack.click(question, "Allow")
                 reply = read_text(slack.await_posts(root, "2", within=200)[0])
                 [pull_request] = repository.pull_requests()
-                assert reply.startswith("The rounding is fixed.")
+                assert "The rounding is fixed." in reply
                 assert f"<{pull_request['html_url']}|Pull request #1>" in reply
 
                 writer = Writer(gitea, repository)

@@ -26,13 +26,38 @@ def list_earlier_messages(events: Iterable[Event], reply: str) -> tuple[str, ...
     return tuple(dict.fromkeys(each for each in messages if each not in reply))
 
 
+def list_messages_before_question(events: Iterable[Event]) -> tuple[str, ...]:
+    """Return the messages between the question for which a run waits and its previous one, oldest first.
+
+    An agent that reports no tool or model calls has none, because its output is a screen or a script's log.
+    """
+    asked: list[Event] = []
+    recent: list[Event] = []
+    has_calls = False
+    for event in events:
+        has_calls = has_calls or event.data.get("kind") in (StepKind.TOOL, StepKind.MODEL)
+        recent.append(event)
+        if _is_question(event):
+            asked, recent = recent, []
+        elif event.type == EventType.RUN_STARTED:
+            asked, recent = [], []
+        elif event.type == EventType.RUN_WAITING_TOOL:
+            asked = []
+    return list_earlier_messages(asked, "") if has_calls else ()
+
+
+def select_explanation(messages: Sequence[str]) -> list[str]:
+    """Return the last message before a question, and the earlier ones that are more than remarks on the work."""
+    return [*(each for each in messages[:-1] if len(each) > _SHORT_REPLY_CHARACTERS), *messages[-1:]]
+
+
 def is_whole_answer(reply: str, earlier: Sequence[str]) -> bool:
     """Return whether a reply can stand alone, so that the `earlier` messages are only remarks on the work."""
     return not earlier or len(reply) > max(_SHORT_REPLY_CHARACTERS, *map(len, earlier))
 
 
 def _split_output(events: Iterable[Event], reply: str) -> Iterator[str]:
-    """Yield each text that ends at a tool call or with the reply.
+    """Yield each text that ends at a tool call, at a question or with the reply.
 
     Any other text is a turn's last message, or the output of one of OAH's own steps, such as the check. That output
     can be recorded slightly before its step's start, so the step's events alone do not identify it.
@@ -42,7 +67,7 @@ def _split_output(events: Iterable[Event], reply: str) -> Iterator[str]:
         kind = event.data.get("kind")
         if event.type == EventType.RUN_OUTPUT:
             chunks.append(event.data["text"])
-        elif event.type == EventType.RUN_STEP_STARTED and kind == StepKind.TOOL:
+        elif _is_question(event) or (event.type == EventType.RUN_STEP_STARTED and kind == StepKind.TOOL):
             yield "".join(chunks)
             chunks = []
         elif event.type == EventType.RUN_STARTED or kind == StepKind.STEP:
@@ -50,6 +75,10 @@ def _split_output(events: Iterable[Event], reply: str) -> Iterator[str]:
                 yield _read_before(reply, chunks)
             chunks = []
     yield _read_before(reply, chunks)
+
+
+def _is_question(event: Event) -> bool:
+    return event.type == EventType.RUN_WAITING_TOOL and "question" in event.data
 
 
 def _read_before(reply: str, chunks: Sequence[str]) -> str:

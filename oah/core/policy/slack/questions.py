@@ -13,6 +13,8 @@ from oah.errors import InvalidRequest
 MAX_SECTION_CHARACTERS = 3_000
 _MAX_BUTTONS = 25
 _MAX_LABEL_CHARACTERS = 75
+_NOT_A_CHOICE = "That is not one of the question's choices. Use its buttons."
+_HOW_TO_REFUSE = ' To refuse with a reason, mention me with "answer no," and the reason.'
 
 
 def is_shown_whole(question: Question) -> bool:
@@ -39,15 +41,15 @@ def takes_text(question: Question) -> bool:
 def choose_answer(question: Question, text: str) -> tuple[str, str | None]:
     """Return the input for a person's answer, and the reason of a refusal. Raises InvalidRequest."""
     if not text:
-        raise InvalidRequest("the answer is empty", hint="write: answer TEXT")
+        raise InvalidRequest('Your answer is empty. Write it after the word "answer".')
     reason = question.read_refusal(text)
     choice = question.plain_choice(approve=False) if reason else question.match_choice(text)
     if takes_text(question):
         return text if choice is None else choice.key, None
     if choice is None:
-        raise InvalidRequest("that is not one of the question's choices")
+        raise InvalidRequest(_NOT_A_CHOICE + _HOW_TO_REFUSE * (question.kind is DialogKind.PERMISSION))
     if choice not in _list_allowed(question):
-        raise InvalidRequest("Slack cannot give that answer", hint="give it in the console")
+        raise InvalidRequest("I can't take that answer from Slack. Give it in the console.")
     return choice.key, reason
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from enum import Enum, auto
 from typing import Any
 
 from oah.core import documents
@@ -42,12 +43,13 @@ _ENDS = {"completed": "Done.", "cancelled": "Stopped."}
 _WITHHELD: Mapping[str, str] = {
     Leftover.DEFERRED: "I haven't published this yet, because I'm reading the next message first.",
     Leftover.STOPPED: (
-        "The changes from before the stop are still unpublished. Mention me to finish them or to undo them."
+        "The changes of an unfinished request are still unpublished. Mention me to finish, publish or undo them."
     ),
 }
 _FAILURES = {
     "check_failed": "The checks still fail, so I haven't published this. Mention me with a hint, or to try again.",
     "usage_limit": "I reached the spending limit for one request. Mention me to carry on.",
+    "provider_quota": f"The model's quota is used up. Ask {_ADMIN} to raise it, then mention me to try again.",
     "run_timeout": "I ran out of time. Mention me to carry on.",
     "wait_timeout": "Nobody answered my question, so I stopped. Mention me to carry on.",
     "publish_conflict": "My changes conflict with newer commits. Mention me to resolve that.",
@@ -60,20 +62,27 @@ _REFUSALS = {
 }
 
 
-def describe_state(run: documents.Run, steps: Sequence[documents.Step], *, is_behind_question: bool = False) -> str:
+class Ahead(Enum):
+    """The state of the earlier request for which a later one waits."""
+
+    WORKING = auto()
+    ASKING = auto()
+    QUEUED = auto()
+
+
+def describe_state(run: documents.Run, steps: Sequence[documents.Step], *, ahead: Ahead = Ahead.WORKING) -> str:
     """Return the status of a request. It can contain the agent's words."""
+    if run["status"] == "cancelled" and run["started_at"] is None:
+        return "Cancelled."
     if run["ended_at"]:
         return _ENDS.get(run["status"], "I couldn't finish this.")
     if run["cancel_requested_at"]:
         return "Stopping…"
-    if is_behind_question:
+    if ahead is Ahead.ASKING:
         return f"I'll read this once my question above has an answer. Use its buttons, or {HOW_TO_ANSWER}."
     if (reason := run["wait_reason"]) is None:
         return _GETTING_READY if run["status"] == "queued" else _describe_progress(run, steps)
-    if reason["code"] == "behind_run":
-        promise = ", and publish nothing until then" * ("publish" in run)
-        return f"I'll read this when I finish the current task{promise}. To switch now, press Stop above."
-    return _WAITS.get(reason["code"], _STUCK)
+    return _describe_turn(run, ahead) if reason["code"] == "behind_run" else _WAITS.get(reason["code"], _STUCK)
 
 
 def describe_end(result: documents.RunResult, steps: Sequence[documents.Step], *, has_started: bool) -> str | None:
@@ -81,7 +90,8 @@ def describe_end(result: documents.RunResult, steps: Sequence[documents.Step], *
     publication, diff = result["publication"], result["session_diff"]
     if result["status"] == "completed":
         withheld = (each["data"].get("input") for each in reversed(steps) if each["name"] == WITHHOLD_STEP)
-        return None if publication else _WITHHELD.get(str(next(withheld, None)))
+        is_clean = diff is not None and not (diff["error"] or diff.get("unpushed_files"))
+        return None if publication or is_clean else _WITHHELD.get(str(next(withheld, None)))
     if result["status"] != "cancelled":
         return _describe_failure(result["error"]["code"] if result["error"] else "")
     if publication and publication.get("files"):
@@ -95,6 +105,13 @@ def describe_refusal(error: OahError, *, is_busy: bool) -> str:
     """Return why a mention has started nothing. A refused correction does not hold a publication back."""
     reason = _REFUSALS.get(error.code, f"I can't take this request. Please show this message to {_ADMIN}.")
     return reason + " The current task goes on without this message. To end it, press Stop above." * is_busy
+
+
+def _describe_turn(run: documents.Run, ahead: Ahead) -> str:
+    if ahead is Ahead.QUEUED:
+        return "I'll read this after the request above, which hasn't started yet. To skip that one, press its Cancel."
+    promise = ", and publish nothing until then" * ("publish" in run)
+    return f"I'll read this when I finish the current task{promise}. To switch now, press Stop above."
 
 
 def _describe_progress(run: documents.Run, steps: Sequence[documents.Step]) -> str:

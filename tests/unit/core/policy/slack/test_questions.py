@@ -56,14 +56,15 @@ def test_allowed_answer_is_passed_on(question, text, answer):
 @pytest.mark.parametrize(
     ("question", "text", "error"),
     [
-        (PERMISSION, "2", ("Slack cannot give that answer", "give it in the console")),
-        (PERMISSION, "", ("the answer is empty", "write: answer TEXT")),
-        (LONG, "yes", ("Slack cannot give that answer", "give it in the console")),
-        (FORM, "2", ("Slack cannot give that answer", "give it in the console")),
-        (replace(PERMISSION, free=True), "sure", ("that is not one of the question's choices", None)),
+        (PERMISSION, "2", "Give it in the console."),
+        (PERMISSION, "", 'after the word "answer".'),
+        (LONG, "yes", "Give it in the console."),
+        (FORM, "2", "Give it in the console."),
+        (replace(PERMISSION, free=True), "sure", 'with "answer no," and the reason.'),
+        (FORM, "sure", "Use its buttons."),
     ],
 )
 def test_typed_answer_can_do_no_more_than_a_button(question, text, error):
     with pytest.raises(InvalidRequest) as refused:
         choose_answer(question, text)
-    assert (refused.value.message, refused.value.hint) == error
+    assert refused.value.message.endswith(error)
