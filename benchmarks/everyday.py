@@ -37,6 +37,7 @@ from tests.support.samples.git_repos import git
 Operation = Callable[[], object]
 Row = list[str | float | None]
 _REQUEST = "import click, httpx, sys; httpx.get(sys.argv[1] + '/healthz', trust_env=False).raise_for_status()"
+SNAPSHOT = "a snapshot"
 _EDIT = "sed -i '$a edited = 1' d*/*.py"
 _BUS_REQUESTS = 10
 """The requests in one round. A single one takes about one tick of the CPU clock."""
@@ -169,6 +170,8 @@ def list_transfers(bench: Bench, place: str, files: int, uploaded: int) -> Itera
     session, tree = bench.create_session(), bench.create_tree(files)
     bench.upload(session, tree)
     bench.run_turns(session)
+    if place == SNAPSHOT:  # The session's own worker would still serve its files.
+        session = bench.client.fork_session(session)["id"]
     yield Case(
         f"Download {files:,} files from {place}",
         partial(bench.prepare_download, session),
@@ -329,7 +332,7 @@ def measure(*, quick: bool) -> Report:
         rows += measure_bus(bench, [2000 * scale for scale in scales])
     with open_bench("archived", rounds) as (bench, _):
         for scale in scales:
-            rows += map(bench.measure, list_transfers(bench, "a snapshot", 20 * scale, 10 * scale))
+            rows += map(bench.measure, list_transfers(bench, SNAPSHOT, 20 * scale, 10 * scale))
     header = ["Operation", "Tool (ms)", "Floor (ms)", "CLI (ms)", "SDK (ms)", "Ratio"]
     note = (
         f"CPU time of all processes, as the median of {rounds} rounds. The SDK's excludes the start of Python. "
