@@ -287,6 +287,8 @@ class Connection(asyncio.Protocol):
 
     async def _handle_after_check(self, command: Command) -> None:
         if not await self.server.mail.call(self.server.auth.has_one_workspace):
+            hint = "pass an API key as the token, because there are several workspaces"
+            log.warning("refusing a client without a key: %s", hint, extra={"client": self.name})
             raise ProtocolViolation(UNAUTHORIZED)
         if self.close_reason is None:  # the connection may have closed during the lookup
             self.server.watchlist.add(self.server.watchlist.keyed, self)

@@ -148,6 +148,7 @@ def test_data_that_appears_inside_later_is_ignored(project):
 
 def test_tracked_file_is_neither_used_as_a_key_nor_moved(project):
     shell(project, "mkdir -p .oah/agents.d; touch .oah/oah.db .oah/agents.d/a.toml; git add .oah/agents.d")
+    assert "are not loaded; if they are yours, untrack them" in data("path").stderr
     assert "git tracks" in data("move", code=4).stderr
     shell(project, "touch .oah/secrets.key; git add .oah/secrets.key")
     assert f"git tracks {project}/.oah/secrets.key" in data("path", code=4).stderr

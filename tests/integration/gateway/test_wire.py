@@ -404,7 +404,11 @@ def test_anonymous_client_cannot_access_sessions(gateway: Gateway) -> None:
 @pytest.mark.parametrize("opening", [b"CONNECT {}\r\n", b"SUB a 1\r\n", b"PUB a 0\r\n\r\n"])
 @pytest.mark.parametrize("is_auth_off", [False, True])
 def test_client_without_a_key_is_accepted_only_while_there_is_one_workspace(
-    make_gateway: MakeGateway, monkeypatch: pytest.MonkeyPatch, opening: bytes, is_auth_off: bool
+    make_gateway: MakeGateway,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    opening: bytes,
+    is_auth_off: bool,
 ) -> None:
     monkeypatch.setattr("oah.gateway.keepalive.KEY_RECHECK_SECONDS", 0.1)
     gateway = make_gateway(trusts_every_client=is_auth_off)
@@ -416,6 +420,7 @@ def test_client_without_a_key_is_accepted_only_while_there_is_one_workspace(
     workspaces.create(gateway.store.access, gateway.ids, "other")
     late.say(opening + b"PING\r\n")
     assert late.line() == (b"PONG" if is_auth_off else b"-ERR 'Authorization Violation'")
+    assert ("pass an API key as the token" in caplog.text) is not is_auth_off
     assert is_auth_off or early.line() == b"-ERR 'User Authentication Revoked'"
 
 
