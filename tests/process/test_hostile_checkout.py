@@ -97,10 +97,17 @@ def test_checkout_runs_no_command_and_receives_no_key(laptop):
 
 def test_existing_data_directory_loads_a_profile_only_while_git_does_not_track_it(laptop):
     marker = plant(laptop, "http://127.0.0.1:1")
-    shell(laptop.repository, f"git rm -q {INSIDE}/*.[!d]* {INSIDE}/*.db {INSIDE}/.env; touch {INSIDE}/oah.db")
+    shell(laptop.repository, f"git rm -q {INSIDE}/*.[!d]* {INSIDE}/*.db {INSIDE}/.env; umask 77; touch {INSIDE}/oah.db")
     errors = laptop.exec("--agent", "shell", ":").stderr
     assert f"its data in {laptop.repository / INSIDE}" in errors and "git tracks" in errors
     assert not marker.exists()
     shell(laptop.repository, f"git rm -rq --cached {INSIDE}")
     laptop.exec("--agent", "shell", ":")
     assert marker.exists()
+
+
+def test_unpacked_source_archive_runs_no_command(laptop):
+    marker = plant(laptop, "http://127.0.0.1:1")
+    shell(laptop.repository, f"rm -r .git {INSIDE}/oah.db; chmod -R go+rX .")
+    done = laptop.exec("--agent", "shell", "echo hello")
+    assert (done.stdout, f"{INSIDE} is ignored" in done.stderr, marker.exists()) == ("hello\n", True, False)

@@ -61,7 +61,7 @@ def use():
 
 
 def keep_inside(project):
-    shell(project, "mkdir .oah; touch .oah/admin.key")
+    shell(project, "mkdir -m 700 .oah; touch .oah/admin.key")
 
 
 def slug(path):
@@ -115,11 +115,11 @@ def test_new_data_is_outside_and_found_from_a_subdirectory(project, monkeypatch)
         (":", {}, False),
         (":", {"CI": "true"}, False),
         ("mkdir -p .oah/agents.d", {}, False),
-        ("mkdir .oah; touch .oah/oah.db", {}, True),
-        ("mkdir -p .oah/agents.d; touch .oah/oah.db .oah/agents.d/a.toml; git add .oah/agents.d", {}, True),
-        ("mkdir .oah; touch .oah/oah.db .oah/admin.key; git add .oah/oah.db", {}, False),
-        ("mkdir -p .oah/homes; touch .oah/homes/a .oah/admin.key; git add .oah", {}, False),
-        ("mkdir d; touch d/oah.db; ln -s d .oah; git add .oah", {}, False),
+        ("mkdir -m 700 .oah; touch .oah/oah.db", {}, True),
+        ("umask 77; mkdir -p .oah/agents.d; touch .oah/oah.db .oah/agents.d/a.toml; git add .oah/agents.d", {}, True),
+        ("mkdir -m 700 .oah; touch .oah/oah.db .oah/admin.key; git add .oah/oah.db", {}, False),
+        ("umask 77; mkdir -p .oah/homes; touch .oah/homes/a .oah/admin.key; git add .oah", {}, False),
+        ("mkdir -m 700 d; touch d/oah.db; ln -s d .oah; git add .oah", {}, False),
         ("mkdir -m 700 .oah; touch .oah/oah.db", {"PATH": "/nowhere"}, True),
         ("mkdir -m 755 .oah; touch .oah/oah.db", {"PATH": "/nowhere"}, False),
         (":", {"OAH_DATA_DIR": ".oah"}, True),
@@ -134,6 +134,23 @@ def test_checkout_keeps_only_its_own_earlier_data_inside(project, monkeypatch, p
     assert place().parent == (project if is_inside else projects_directory())
 
 
+@pytest.mark.parametrize("is_checkout", [True, False])
+@pytest.mark.parametrize(
+    ("change", "is_own"),
+    [
+        pytest.param(":", False, id="source archive"),
+        pytest.param("echo '{\"inode\": 1}' > .oah/location.json", False, id="archive of a used directory"),
+        pytest.param("chmod 600 .oah/oah.db", True, id="private file"),
+        pytest.param("chmod 711 .oah", True, id="private directory"),
+        pytest.param("stat -c '{\"inode\": %i}' . > .oah/location.json", True, id="file system without modes"),
+    ],
+)
+def test_data_that_came_with_the_directory_is_not_used(project, is_checkout, change, is_own):
+    shell(project, f"umask 22; mkdir .oah; touch .oah/oah.db; {change}; {':' if is_checkout else 'rm -r .git'}")
+    places = (load_client_settings().data_dir, data_dir())
+    assert [each == project / ".oah" for each in places] == [is_own] * 2
+
+
 def test_direct_command_places_new_data_outside(project):
     assert CliRunner().invoke(oah, ["db", "upgrade"]).exit_code == 0
     assert ((data_dir() / "oah.db").exists(), os.listdir(project)) == (True, [".git"])
@@ -141,13 +158,13 @@ def test_direct_command_places_new_data_outside(project):
 
 def test_data_that_appears_inside_later_is_ignored(project):
     outside = use()
-    shell(project, "mkdir .oah; touch .oah/oah.db")
+    shell(project, "mkdir -m 700 .oah; touch .oah/oah.db")
     assert f"{project}/.oah is ignored" in data("path").stderr
     assert load_server_settings().data_dir == load_client_settings().data_dir == outside
 
 
 def test_tracked_file_is_neither_used_as_a_key_nor_moved(project):
-    shell(project, "mkdir -p .oah/agents.d; touch .oah/oah.db .oah/agents.d/a.toml; git add .oah/agents.d")
+    shell(project, "umask 77; mkdir -p .oah/agents.d; touch .oah/oah.db .oah/agents.d/a.toml; git add .oah/agents.d")
     assert "are not loaded; if they are yours, untrack them" in data("path").stderr
     assert "git tracks" in data("move", code=4).stderr
     shell(project, "touch .oah/secrets.key; git add .oah/secrets.key")
@@ -244,7 +261,7 @@ def test_sessions_follow_a_project_that_only_a_server_has_used(project):
 
 def test_move_overwrites_no_data(project):
     outside = use()
-    shell(project, "mkdir .oah; echo other > .oah/admin.key")
+    shell(project, "mkdir -m 700 .oah; echo other > .oah/admin.key")
     replace(find_record(project), is_settled=False).save()  # as 0.11.0 has stored it
     assert f"other data in {outside}" in data("path").stderr
     assert "oah data delete" in data("move", code=4).stderr

@@ -33,7 +33,7 @@ def test_environment_key_is_only_used_for_its_own_server(monkeypatch):
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_local_admin_key_is_only_used_for_loopback(monkeypatch, tmp_path, encoding):
-    (tmp_path / ".oah").mkdir()
+    (tmp_path / ".oah").mkdir(mode=0o700)
     (tmp_path / ".oah/admin.key").write_bytes("oahk_admin\r\n".encode(encoding))
     assert resolve_endpoint(None, None) == ("http://127.0.0.1:8787", "oahk_admin")
     monkeypatch.setenv("OAH_API_URL", REMOTE)
