@@ -35,8 +35,6 @@ unseen_seconds = 1.5
 start = '^bash-[0-9.]+[#$] ?(.*)$'
 at_cursor = true
 footer = 0
-[screen.submit]
-blind = true
 [screen.reply]
 echo = '^bash-[0-9.]+[#$] ?(.*)$'
 [headless]

@@ -34,7 +34,7 @@ start = '{start}'
 at_cursor = true
 footer = 0
 [screen.submit]
-blind = true
+blind = {blind}
 multiline = true
 window_seconds = 2
 [screen.reply]
@@ -57,10 +57,9 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
     profiles = directory / "agents.d"
     profiles.mkdir()
     for name, (argv, start) in _PROGRAMS.items():
-        echo = start if start != "^(.*)$" else "^(.+)$"
-        text = (
-            _PROFILE.replace("{name}", name).replace("{argv}", argv).replace("{start}", start).replace("{echo}", echo)
-        )
+        # A blind profile takes a silent program for ready, so it would type before a slow interpreter's first prompt.
+        echo, blind = (start, "false") if start != "^(.*)$" else ("^(.+)$", "true")
+        text = _PROFILE.format(name=name, argv=argv, start=start, echo=echo, blind=blind)
         (profiles / f"{name}.toml").write_text(text)
     example = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/how-to/add-an-agent.md").read_text(), re.DOTALL)[-1]
     program = 'while printf "> "; read a; do printf "Continue? [y/n] "; read b; echo "got $b"; done'
