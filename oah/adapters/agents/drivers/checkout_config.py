@@ -37,7 +37,7 @@ def ignore_checkout(launch: Launch, profile: Profile, files: SessionFiles) -> No
             hint="use the program's direct profile",
         )
     roots = [files.reach(each / "skills") for each in (*own, *(each.with_name(".agents") for each in own))]
-    if options.ignore_skills is not None and (skills := _find_skills(roots, launch)):
+    if options.ignore_skills is not None and (skills := _find_skills(roots)):
         launch.add(options.ignore_skills, data=[{"path": path, "enabled": False} for path in skills])
     if layout.variable in spec.env and spec.trusted_config != NO_CONFIG:
         launch.warnings.append(f"the trusted branch's settings and skills do not apply, because of {layout.variable}")
@@ -60,18 +60,20 @@ def list_levels(files: SessionFiles, start: PurePath) -> list[PurePath]:
         raise AgentError(f"cannot examine the checkout in {start}: {error.strerror}", code="spawn_failed") from error
 
 
-def _find_skills(roots: list[ChosenDirectory], launch: Launch) -> list[str]:
+def _find_skills(roots: list[ChosenDirectory]) -> list[str]:
+    """Return the files of all skills. Raises AgentError if some may be missing, because the program would load them."""
     skills: set[str] = set()
     left = _MAX_SKILL_DIRECTORIES
     for root in roots:
         try:
             found, searched = root.call(file_server.find_in_subdirectories, "SKILL.md", left)
-        except OSError:
-            found, searched = [], left
+        except OSError as error:
+            raise AgentError(f"cannot list the skills in {root.root}: {error.strerror}", code="spawn_failed") from error
         skills.update(filter(str.isprintable, found))
         if not (left := left - searched):
-            launch.warnings.append(
-                "the checkout has too many directories of skills, so the agent may load some of them"
+            raise AgentError(
+                f"OAH cannot turn off the checkout's skills, because {root.root} has too many directories",
+                code="option_unsupported",
+                hint=f"keep fewer than {_MAX_SKILL_DIRECTORIES:,} directories there, or use Claude Code",
             )
-            break
     return sorted(skills)
