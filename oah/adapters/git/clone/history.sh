@@ -69,11 +69,13 @@ rebase_onto() {
   [ -z "$(g ls-files -u)" ] || { g reset -q --hard "$before" && g stash pop -q --index; exit 1; }
 }
 
+# Check out the submodules that are new or have moved since commit $1, unless the agent has moved them too.
 # A submodule that stays at its old commit would revert the merged update in the next commit.
 update_submodules() {
-  g -c core.quotePath=false diff-tree -r "$1" HEAD | sed -n 's/^:160000 160000 \([0-9a-f]*\) [^\t]*\t/\1 /p' |
+  g -c core.quotePath=false diff-tree -r --ignore-submodules=none "$1" HEAD |
+    sed -n 's/^:[0-9]* 160000 \([0-9a-f]*\) [^\t]*\t/\1 /p' |
     while read -r old path; do
-      [ "$(g -C "$path" rev-parse HEAD)" != "$old" ] ||
+      [ -e "$path/.git" ] && [ "$(g -C "$path" rev-parse HEAD)" != "$old" ] ||
         g --literal-pathspecs submodule -q update --no-fetch --checkout --recursive -- "$path" </dev/null || :
     done
 }
