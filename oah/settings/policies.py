@@ -212,7 +212,7 @@ class MailSettings(Section):
     session_messages: int = Field(default=256, ge=1)
     """Maximum unsettled messages per session. Further messages are rejected."""
     message_ttl_seconds: float = Field(default=3_600, gt=0)
-    """Default TTL of messages for agents."""
+    """Default TTL of messages for agents, counted from the end of any delay."""
     dedup_seconds: float = Field(default=300, gt=0, le=604_800)
     """How long deduplication keys are kept."""
     lease_seconds: float = Field(default=30, gt=0, le=3_600)

@@ -14,7 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
-from oah.client import ApiWarning, Client
+from oah.client import Client
 from oah.errors import Conflict, InvalidRequest, LimitReached, NotFound, PayloadTooLarge
 from oah.services.access.run_keys import run_key
 from oah.services.messaging.mailboxes import MailboxService, MailRules
@@ -211,13 +211,13 @@ def test_delayed_message_is_hidden_before_due(client: Client, box: str) -> None:
     assert client.messages(box) == []
 
 
-@pytest.mark.filterwarnings("error::oah.client.ApiWarning")
-def test_delay_beyond_the_mailbox_ttl_is_a_warning(client: Client) -> None:
+@pytest.mark.parametrize(("hours", "code"), [({"delay": 48}, "invalid_delay"), ({"delay": 2, "ttl": 2}, "invalid_ttl")])
+def test_message_that_would_expire_during_its_delay_is_refused(client, hours, code):
     box = client.create_mailbox(ttl=timedelta(days=1))
-    client.send_message(box, "in time", delay=timedelta(hours=1))
-    with pytest.warns(ApiWarning, match="will not be delivered"):
-        sent = client.send_message(box, "too late", delay=timedelta(days=2))
-    assert sent["seq"] is None
+    assert client.send_message(box, "in time", delay=timedelta(hours=2), ttl=timedelta(hours=3))["seq"] is None
+    with pytest.raises(InvalidRequest) as caught:
+        client.send_message(box, "too late", **{name: timedelta(hours=value) for name, value in hours.items()})
+    assert caught.value.code == code
 
 
 def test_ttl_limit_is_printed_as_a_plain_number(client: Client) -> None:

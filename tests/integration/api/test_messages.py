@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime, timedelta
+
 import httpx
 import pytest
 
@@ -63,6 +65,14 @@ def test_invalid_message_is_rejected(api: Deployment, body: dict[str, object], s
         answer = http.post(f"/v1/sessions/{session}/messages", json=body)
         assert (answer.status_code, answer.json()["code"]) == (status, code), answer.text
         assert http.get(f"/v1/sessions/{session}/messages").json()["items"] == []
+
+
+def test_default_ttl_of_a_delayed_message_starts_when_it_is_due(api):
+    session, client = session_of(api), api.client("runner")
+    started = datetime.now(UTC)
+    sent = client.send_message(session, "later", delay=timedelta(hours=2))
+    lifetime = datetime.fromisoformat(client.session_message(session, sent["id"])["expires_at"]) - started
+    assert round(lifetime / timedelta(hours=1)) == 3
 
 
 def test_closed_session_rejects_messages_and_wakes(api: Deployment) -> None:

@@ -230,10 +230,10 @@ def _send(
             assert to_agent is not None  # Such an address is a session's ID.
             sent = to_agent(message, box, writes.at)
         else:
+            _require_due_in_time(box, message, writes.at)
             _require_capacity(sql, box, writes.at)
             writes.rows.append(_build_message_row(message, box, writes.at))
-            too_late = message.delay is not None and not is_unexpired(box.mailbox, writes.at + message.delay)
-            sent = _build_send_result(box, message.id, _allocate_seq(box, message), due_after_expiry=too_late)
+            sent = _build_send_result(box, message.id, _allocate_seq(box, message))
             box.count += 1
     except RequestError as error:
         return error
@@ -298,6 +298,16 @@ def _build_message_row(message: NewMessage, box: _LockedMailbox, at: datetime) -
         "due_at": at + delay if delay and not message.starts_run else None,
         "expires_at": None if message.ttl is None else at + message.ttl,
     }
+
+
+def _require_due_in_time(box: _LockedMailbox, message: NewMessage, at: datetime) -> None:
+    """Raise `InvalidRequest` if the mailbox expires before the message's delay ends."""
+    if message.delay and not is_unexpired(box.mailbox, at + message.delay):
+        raise InvalidRequest(
+            f"mailbox {box.mailbox.address} expires before the delay ends",
+            code="invalid_delay",
+            hint="use a mailbox with a longer TTL",
+        )
 
 
 def _require_capacity(sql: Statements, box: _LockedMailbox, at: datetime) -> None:
