@@ -62,7 +62,7 @@ def test_of_concurrent_creates_exactly_one_is_new(mail: MailDriver) -> None:
 def test_recreated_mailbox_is_empty(mail: MailDriver) -> None:
     old = mail.box("a.b", ttl=MINUTE)
     mail.send("old", to="a.b", dedup_key="k")
-    mail.send("later", to="a.b", delay=MINUTE)
+    mail.send("later", to="a.b", delay=30 * SECOND)
     mail.pass_time(MINUTE)
     new = mail.store.mailboxes.create_mailbox(mail.new_box("a.b", ttl=MINUTE))
     assert new.new
