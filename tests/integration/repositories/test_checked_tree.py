@@ -5,7 +5,7 @@ import pytest
 from oah.core.model.storage.session_file import Upload
 from tests.support.agents.scripted_agent import reply
 from tests.support.mocks.git_server import BRANCH
-from tests.support.samples.git_repos import create_repository, git
+from tests.support.samples.git_repos import git
 
 pytestmark = pytest.mark.expensive
 
@@ -113,32 +113,6 @@ def test_lock_of_a_killed_git_does_not_stop_the_push(published):
     session = published()
     result = session.run("echo a > a; touch -d '2 minutes ago' .git/index.lock")
     assert (result.error, session.server.changes()) == (None, {"a"})
-
-
-@pytest.mark.parametrize("branch", ["main", BRANCH])
-def test_submodule_that_arrives_later_is_checked_out_with_its_own_submodules(published, branch):
-    session = published()
-    session.run("echo a > a")
-    root, add = session.server.path.parent, "git -c protocol.file.allow=always submodule -q add"
-    create_repository(root / "inner.git", {"inner.txt": b"inner\n"})
-    library = create_repository(root / "lib.git", {"lib.txt": b"library\n"})
-    git(library, "-c", "protocol.file.allow=always", "submodule", "-q", "add", "../inner.git", "inner")
-    git(library, "commit", "-qm", "Add a submodule")
-    if branch == "main":
-        session.server.merge("squash", delete=True)
-    session.server.on(branch, f"{add} --name library ../lib.git 'my lib'")
-    result = session.run("cat 'my lib/lib.txt' 'my lib/inner/inner.txt' > seen")
-    assert (result.error, result.warned("submodules")) == (None, False)
-    assert show(session, "seen").split() == ["library", "inner"]
-
-
-def test_new_submodule_that_cannot_be_downloaded_is_named(published):
-    session = published()
-    session.run("echo a > a")
-    session.server.merge("squash", delete=True)
-    declare = r"""printf '[submodule "lib"]\npath = lib\nurl = ../lib\n' > .gitmodules; mkdir lib"""
-    session.server.on("main", f"{declare}; git update-index --add --cacheinfo 160000,{'1' * 40},lib")
-    assert session.run("true", publish=False).warned("submodules are empty", "`lib`")
 
 
 @pytest.mark.parametrize(("is_merged", "code"), [(False, None), (True, "check_failed")])

@@ -69,26 +69,6 @@ rebase_onto() {
   [ -z "$(g ls-files -u)" ] || { g reset -q --hard "$before" && g stash pop -q --index; exit 1; }
 }
 
-# Check out the submodules that are new or have moved since commit $1, unless the agent has moved them too.
-# A submodule that stays at its old commit would revert the merged update in the next commit.
-update_submodules() {
-  g -c core.quotePath=false diff-tree -r --ignore-submodules=none "$1" HEAD |
-    sed -n 's/^:[0-9]* 160000 \([0-9a-f]*\) [^\t]*\t/\1 /p' |
-    while read -r old path; do
-      [ -e "$path/.git" ] && [ "$(g -C "$path" rev-parse HEAD)" != "$old" ] ||
-        g --literal-pathspecs submodule -q update --no-fetch --checkout --recursive -- "$path" </dev/null || :
-    done
-}
-
-# Print the submodules that commit $1 lacks and that are not checked out, unless the repository asks for that.
-list_new_submodules() {
-  g -c core.quotePath=false diff-tree -r --ignore-submodules=none "$1" HEAD | sed -n 's/^:000000 160000 [^\t]*\t//p' |
-    while IFS= read -r path; do
-      name=$(g config -f .gitmodules --name-only --fixed-value --get-regexp '\.path$' "$path")
-      [ -e "$path/.git" ] || [ "$(g config -f .gitmodules "${name%.path}.update" 2>/dev/null)" = none ] || printf '%s\n' "$path"
-    done
-}
-
 # Print a commit with git's automatic merge of two commits. Conflicts stay in it, so a resolution counts as a change.
 commit_automatic_merge() {
   automatic=$(merge_automatically "$1" "$2")

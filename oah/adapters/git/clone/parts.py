@@ -8,6 +8,7 @@ from oah.adapters.git.clone.history import GitHistory
 from oah.adapters.git.clone.publication import GitPublication
 from oah.adapters.git.clone.setup import GitSetup
 from oah.adapters.git.clone.shell import CloneShell
+from oah.adapters.git.clone.submodules import CloneSubmodules
 from oah.adapters.git.clone.transfer import CloneTransfer
 from oah.adapters.git.clone.turn_notes import GitTurnNotes
 
@@ -24,3 +25,4 @@ class GitClone:
         self.history = GitHistory(shell, self.files)
         self.publication = GitPublication(shell, self.files)
         self.transfer = CloneTransfer(shell)
+        self.submodules = CloneSubmodules(shell)

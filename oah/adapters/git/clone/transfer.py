@@ -67,26 +67,3 @@ class CloneTransfer:
     def check_out_missing(self) -> None:
         """Write the files of the index that the directory lacks."""
         self._shell.run("g ls-files -dz | g checkout-index -z --stdin")
-
-    def list_new_submodules(self, paths: Collection[str]) -> list[str]:
-        """Return the `paths` that are neither checked out nor a submodule of the clone's head."""
-        is_known = '[ -e "$path/.git" ] || g --literal-pathspecs ls-tree HEAD -- "$path" | grep -q ^160000'
-        return self._shell.run(f'for path; do {is_known} || printf "%s\\0" "$path"; done', *paths).split("\0")[:-1]
-
-    def store_submodule(self, name: str, url: str, archive: IO[bytes]) -> None:
-        """Store a new submodule's repository, so that `git submodule update` needs no server.
-
-        `archive` is a tar file with paths below `.git`. An earlier repository of that name keeps its files.
-        """
-        script = 'tar -x --no-same-owner --skip-old-files -C .git && g config "submodule.$1.url" "$2"'
-        self._shell.run(script, name, url, stdin=archive)
-
-    def lacks_submodule_commit(self, path: str, commit: str) -> bool:
-        """Return whether a submodule is checked out and cannot be updated to a commit."""
-        script = '[ ! -e "$1/.git" ] || [ -n "$(g -C "$1" branch -r --contains "$2")" ] || echo yes'
-        return bool(self._shell.run(script, path, commit))
-
-    def store_submodule_commit(self, path: str, commit: str, pack: IO[bytes]) -> None:
-        """Store a pack from a submodule's server, if the submodule is checked out."""
-        store = 'g -C "$1" index-pack --stdin && g -C "$1" update-ref "refs/remotes/oah/$2" "$2"'
-        self._shell.run(f'[ ! -e "$1/.git" ] || {{ {store}; }}', path, commit, stdin=pack)

@@ -1,0 +1,41 @@
+"""Store and check out the submodules that the worker's git has downloaded for a clone."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import IO
+
+from oah.adapters.git.clone.shell import CloneShell
+
+
+class CloneSubmodules:
+    """The clone's side of a submodule's download. Methods raise AgentError."""
+
+    def __init__(self, shell: CloneShell) -> None:
+        self._shell = shell.including("submodules.sh")
+
+    def fill(self) -> list[str]:
+        """Check out the empty submodules whose commits the clone has, and return the paths of the others."""
+        return self._shell.call("fill_submodules").splitlines() if self._shell.notes.exists(".gitmodules") else []
+
+    def list_new(self, paths: Collection[str]) -> list[str]:
+        """Return the `paths` that are neither checked out nor a submodule of the clone's head."""
+        return self._shell.call("list_new_submodules", *paths).split("\0")[:-1] if paths else []
+
+    def lacks_commit(self, path: str, commit: str) -> bool:
+        """Return whether a submodule is checked out and cannot be updated to a commit."""
+        script = '[ ! -e "$1/.git" ] || [ -n "$(g -C "$1" branch -r --contains "$2")" ] || echo yes'
+        return bool(self._shell.run(script, path, commit))
+
+    def store_commit(self, path: str, commit: str, pack: IO[bytes]) -> None:
+        """Store a pack from a submodule's server, if the submodule is checked out."""
+        store = 'g -C "$1" index-pack --stdin && g -C "$1" update-ref "refs/remotes/oah/$2" "$2"'
+        self._shell.run(f'[ ! -e "$1/.git" ] || {{ {store}; }}', path, commit, stdin=pack)
+
+    def store_repository(self, name: str, url: str, archive: IO[bytes]) -> None:
+        """Store a submodule's repository, so that `git submodule update` needs no server.
+
+        `archive` is a tar file with paths below `.git`. An earlier repository of that name keeps its files.
+        """
+        script = 'tar -x --no-same-owner --skip-old-files -C .git && g config "submodule.$1.url" "$2"'
+        self._shell.run(script, name, url, stdin=archive)
