@@ -140,13 +140,12 @@ class MailMachine(RuleBasedStateMachine):
         for group in box.groups.values():
             group.leases.pop(message.seq or 0, None)
 
-    def number(self, box: ModelBox, message: ModelMessage) -> None:
-        box.last += 1
-        message.seq = box.last
-        if message.key is not None:
-            for each in list(box.messages):
-                if each is not message and each.key == message.key and each.seq is not None:
-                    self.drop(box, each)
+    def supersede(self, box, newest):
+        """Drop the key's other messages, except delayed ones that were sent later."""
+        earlier = box.messages[: box.messages.index(newest)]
+        for each in list(box.messages):
+            if each is not newest and each.key == newest.key and (each.seq is not None or each in earlier):
+                self.drop(box, each)
 
     def done(self, box: ModelBox, message: ModelMessage) -> None:
         """Delete the message if every group has finished with it."""
@@ -219,6 +218,9 @@ class MailMachine(RuleBasedStateMachine):
                 assert isinstance(answer, SendReceipt)
                 assert (answer.message_id, answer.duplicate) == (known[0], True)
                 continue
+            if delay is not None and box.ends is not None and box.ends <= self.now + delay:
+                assert answer.code == "invalid_delay"
+                continue
             if room >= LIMIT:
                 for each in [each for each in box.messages if self.expired(each)]:
                     self.drop(box, each)
@@ -241,10 +243,8 @@ class MailMachine(RuleBasedStateMachine):
             if dedup is not None:
                 box.dedup[dedup] = (new.id, message.seq, self.now + 20)
         if box is not None:  # Keep only the newest message for each key.
-            for key, newest in begun.items():
-                for each in list(box.messages):
-                    if each.key == key and each.seq is not None and each.seq < (newest.seq or 0):
-                        self.drop(box, each)
+            for newest in begun.values():
+                self.supersede(box, newest)
 
     @rule(name=A_NAME, key=st.sampled_from(["k1", "k2"]))
     def replace(self, name: str, key: str) -> None:
@@ -272,16 +272,11 @@ class MailMachine(RuleBasedStateMachine):
                 continue
             due = [each for each in box.messages if each.seq is None and each.due is not None and each.due <= self.now]
             batch = [each for each in sorted(due, key=lambda each: (each.due, each.id)) if not self.expired(each)]
-            newest = {}
             for message in batch:
                 box.last += 1
                 message.seq = box.last
-                if message.key is not None:
-                    newest[message.key] = message
-            for key, last in newest.items():
-                for each in list(box.messages):
-                    if each.key == key and each.seq is not None and each.seq < (last.seq or 0):
-                        self.drop(box, each)
+            for newest in {each.key: each for each in box.messages if each.key and each in batch}.values():
+                self.supersede(box, newest)
             for message in [each for each in box.messages if self.expired(each)]:
                 self.drop(box, message)
             for group in box.groups.values():

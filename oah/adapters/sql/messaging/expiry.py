@@ -134,7 +134,7 @@ class MessageExpiryRepository(Repository):
             boxes = lock_mailboxes(connection, {row.mailbox_id for row in rows})
             at = read_database_time(connection)
             still_due = connection.execute(
-                select(messages.c.id, messages.c.mailbox_id, messages.c.key, messages.c.expires_at)
+                select(messages.c.id, messages.c.mailbox_id, messages.c.key, messages.c.sent_at, messages.c.expires_at)
                 .where(
                     in_values(connection, messages.c.id, [row.id for row in rows]),
                     messages.c.seq.is_(None),
@@ -281,13 +281,13 @@ class MessageExpiryRepository(Repository):
 def _assign_sequence_numbers(transaction: Transaction, box: Mailbox, rows: Sequence[Any]) -> list[SendReceipt]:
     """Assign sequence numbers in due order and route any agent messages."""
     connection = transaction.connection
-    seq, sent, newest = box.last_seq, [], {}
+    seq, sent, keyed = box.last_seq, [], []
     for row in rows:
         seq += 1
         connection.execute(update(messages).where(messages.c.id == row.id).values(seq=seq))
         if box.session_id is None:
             if row.key is not None:
-                newest[row.key] = seq
+                keyed.append((row.sent_at, row.id, row.key, seq))
             continue
         queued = activate_delayed_message(transaction, box.session_id, row.id, seq=seq)
         sent.append(
@@ -302,5 +302,5 @@ def _assign_sequence_numbers(transaction: Transaction, box: Mailbox, rows: Seque
             )
         )
     connection.execute(update(mailboxes).where(mailboxes.c.id == box.id).values(last_seq=seq))
-    delete_superseded_messages(transaction.hot, box.id, newest)
+    delete_superseded_messages(transaction.hot, box.id, {key: seq for _, _, key, seq in sorted(keyed)})
     return sent

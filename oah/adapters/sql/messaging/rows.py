@@ -61,7 +61,7 @@ _UNCOUNT_MESSAGES = Statement(
 )
 # The order keeps a planner without statistics on the index of keys.
 _SELECT_BY_KEYS = Statement(
-    select(messages.c.id, messages.c.seq, messages.c.key)
+    select(messages.c.id, messages.c.seq, messages.c.key, messages.c.sent_at)
     .where(messages.c.mailbox_id == bindparam("box"), is_among(messages.c.key, "keys"), messages.c.key.is_not(None))
     .order_by(messages.c.key)
 )
@@ -208,9 +208,12 @@ def mark_mailboxes_changed(connection: Connection, ids: Collection[str]) -> None
 def delete_superseded_messages(sql: Statements, mailbox_id: str, newest: dict[str, int]) -> None:
     """Delete messages superseded by a newer one with the same key.
 
-    `newest` maps each key to the sequence number to keep.
+    `newest` maps each key to the sequence number to keep. A delayed message stays too if it was sent after that one.
     """
     if not newest:
         return
     keyed = sql.execute(_SELECT_BY_KEYS, box=mailbox_id, keys=sorted(newest))()
-    delete_message_rows(sql, mailbox_id, [row.id for row in keyed if row.seq is not None and row.seq < newest[row.key]])
+    kept = {row.key: (row.sent_at, row.id) for row in keyed if row.seq == newest[row.key]}
+    visible = [row.id for row in keyed if row.seq not in (None, newest[row.key])]
+    delayed = [row.id for row in keyed if row.seq is None and (row.sent_at, row.id) < kept[row.key]]
+    delete_message_rows(sql, mailbox_id, visible + delayed)

@@ -375,6 +375,19 @@ def test_keyed_message_replaces_previous(mail: MailDriver) -> None:
     assert [each.key for each in mail.store.messages.list_messages(box, key="status").items] == ["status"]
 
 
+@pytest.mark.parametrize("step", [MINUTE, 5 * MINUTE])
+@pytest.mark.parametrize("delay", [None, MINUTE, 3 * MINUTE])
+def test_delayed_message_never_replaces_a_newer_one(mail, delay, step):
+    box = mail.box()
+    mail.send("old", key="k", delay=2 * MINUTE)
+    mail.pass_time(SECOND)
+    mail.send("new", key="k", delay=delay)
+    for _ in range(4):
+        mail.pass_time(step)
+        mail.store.message_expiry.sweep_mailboxes()
+    assert (mail.texts(box), mail.rows("messages")) == (["new"], 1)
+
+
 def test_delayed_messages_appear_in_due_order(mail: MailDriver) -> None:
     box = mail.box()
     late = mail.send("late", delay=2 * MINUTE)
