@@ -74,6 +74,6 @@ def _find_skills(roots: list[ChosenDirectory]) -> list[str]:
             raise AgentError(
                 f"OAH cannot turn off the checkout's skills, because {root.root} has too many directories",
                 code="option_unsupported",
-                hint=f"keep fewer than {_MAX_SKILL_DIRECTORIES:,} directories there, or use Claude Code",
+                hint=f"keep fewer than {_MAX_SKILL_DIRECTORIES:,} directories there",
             )
     return sorted(skills)
