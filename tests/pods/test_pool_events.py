@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.cluster.real_pods import ON_DEMAND, Release, Script, until
+from tests.support.cluster.real_pods import FIND_HOLD, ON_DEMAND, Release, Script, until
 
 pytestmark = pytest.mark.timeout(1500)
 
@@ -93,7 +93,7 @@ def test_run_survives_new_pods_of_both_stores(oah):
     session = Script(oah, "default").hold("echo kept > report.txt")
     pod = session.pod
     oah.shell("kubectl -n oah delete pod -l 'app.kubernetes.io/component in (postgres, valkey)'")
-    oah.shell(f"kubectl -n oah exec {pod} -- touch /tmp/released")
+    oah.shell(f"kubectl -n oah exec {pod} -- {FIND_HOLD} -delete")
     oah.shell("kubectl -n oah rollout status deploy/oah-postgres deploy/oah-valkey")
     assert session.result()["output"].strip() == "kept"
     assert len(session.attempts) == 1

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from tests.compatibility.versions import COMMITS, PREVIOUS
-from tests.support.cluster.real_pods import ON_DEMAND, Release, Script, until
+from tests.support.cluster.real_pods import FIND_HOLD, ON_DEMAND, Release, Script, until
 from tests.support.source import ROOT
 
 pytestmark = pytest.mark.timeout(1500)
@@ -26,7 +26,7 @@ def test_upgrade_with_busy_pods_keeps_their_files_or_reports_the_loss(tmp_path, 
 
         oah.set_pools(POOLS, image="oah", wait=False)
         until(lambda: "deletionTimestamp" in oah.pods("default")[short_pod]["metadata"])
-        oah.shell(f"kubectl -n oah exec {short_pod} -- touch /tmp/released")
+        oah.shell(f"kubectl -n oah exec {short_pod} -- {FIND_HOLD} -delete")
         oah.shell("kubectl -n oah rollout status deploy")
         oah.forward()
 

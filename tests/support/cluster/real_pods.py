@@ -29,6 +29,8 @@ KEY = "sk-dummy-4f9a1c07e2b85d36"
 WAIT = 300
 INSTALL, CREATE_KEY, FORWARD, *FIRST_STEPS = guide.commands("Get a first pull request")
 ON_DEMAND = {"minimum": 0, "spares": 0}
+# A session's own /tmp is stored in the data directory. Without namespaces, it is the container's.
+FIND_HOLD = "find /tmp /var/lib/oah -ignore_readdir_race -name held"
 
 
 def until(probe):
@@ -206,13 +208,13 @@ class Script:
 
     def hold(self, command, **options):
         """Start a run that executes the command, and then waits in this pod until `release` is called."""
-        wait = "touch /tmp/held; until [ -e /tmp/released ]; do sleep 0.5; done"
+        wait = "touch /tmp/held; while [ -e /tmp/held ]; do sleep 0.5; done"
         self.submit(f"[ -e first ] || {{ {command}; hostname > first; {wait}; }}; cat *.txt", **options)
-        until(lambda: self.inside("ls /tmp/held"))
+        until(lambda: self.inside(FIND_HOLD))
         return self
 
     def release(self):
-        self.inside("touch /tmp/released")
+        self.inside(f"{FIND_HOLD} -delete")
         return self
 
     def inside(self, command, container="worker"):
