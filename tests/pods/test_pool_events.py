@@ -151,10 +151,11 @@ def test_sessions_that_are_too_large_to_save_do_not_stop_their_pool(oah):
 
     oah.shell(f"kubectl -n oah delete pod {pods[1]} --now")
     oah.admin.reopen_session(closed.id)
-    held = closed.submit("true")
+    held = closed.submit("cat report.txt; ls ~/tools/library 2>/dev/null || true")
     until(lambda: oah.admin.session(closed.id)["holds"])
     oah.admin.resume_session(closed.id)
-    assert "files_lost" in [each["code"] for each in held.result()["file_warnings"]]
+    assert "files_outdated" in [each["code"] for each in held.result()["file_warnings"]]
+    assert held.result()["output"].strip() == "kept"
     for session in (repaired, closed, other):
         session.close()
 
