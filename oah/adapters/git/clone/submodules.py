@@ -14,9 +14,17 @@ class CloneSubmodules:
     def __init__(self, shell: CloneShell) -> None:
         self._shell = shell.including("submodules.sh")
 
+    def are_declared(self) -> bool:
+        """Return whether the clone has a `.gitmodules`. This starts no process."""
+        return self._shell.notes.exists(".gitmodules")
+
+    def follow(self, before: str) -> None:
+        """Update, remove and check out the submodules after the head has moved from the commit `before`."""
+        self._shell.call("follow_submodules", before)
+
     def fill(self) -> list[str]:
         """Check out the empty submodules whose commits the clone has, and return the paths of the others."""
-        return self._shell.call("fill_submodules").splitlines() if self._shell.notes.exists(".gitmodules") else []
+        return self._shell.call("fill_submodules").splitlines() if self.are_declared() else []
 
     def list_new(self, paths: Collection[str]) -> list[str]:
         """Return the `paths` that are neither checked out nor a submodule of the clone's head."""
