@@ -62,7 +62,14 @@ def test_moved_submodule_leaves_nothing_behind(session):
     assert publish_library(session, "moved") == ["library", "inner"]
 
 
-@pytest.mark.parametrize(("work", "code"), [("true", None), ("echo mine > 'my lib/notes'", "publish_incomplete")])
+@pytest.mark.parametrize(
+    ("work", "code"),
+    [
+        ("true", None),
+        ("echo mine > 'my lib/notes'", "publish_incomplete"),
+        ("cd 'my lib/inner'; echo '*' > .gitignore; echo mine > notes", "publish_incomplete"),
+    ],
+)
 def test_removed_submodule_is_deleted_unless_it_has_work(session, work, code):
     session.server.on(BRANCH, ADD)
     session.run(work, publish=False)

@@ -13,7 +13,8 @@ follow_submodules() {
       [ "$(g -C "$path" rev-parse HEAD)" = "$old" ] || continue
       if [ "$mode" = 160000 ]; then
         update_submodule "$path" || :
-      elif [ -f "$path/.git" ] && work=$(g -C "$path" status --porcelain --ignore-submodules=none) &&
+      elif [ -f "$path/.git" ] && work=$(g -C "$path" status --porcelain --ignored --ignore-submodules=none &&
+        g -C "$path" submodule -q foreach --recursive 'git status --porcelain --ignored' </dev/null) &&
         [ -z "$work$(g --literal-pathspecs ls-files -- "$path")" ]; then
         rm -rf -- "$path" # Its history stays in .git/modules.
       fi
