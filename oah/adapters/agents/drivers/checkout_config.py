@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import filterfalse
 from pathlib import PurePath
 
 from oah.adapters.agents.host.sandbox import file_server, session_roots
@@ -69,7 +70,13 @@ def _find_skills(roots: list[ChosenDirectory]) -> list[str]:
             found, searched = root.call(file_server.find_in_subdirectories, "SKILL.md", left)
         except OSError as error:
             raise AgentError(f"cannot list the skills in {root.root}: {error.strerror}", code="spawn_failed") from error
-        skills.update(filter(str.isprintable, found))
+        if unusual := next(filterfalse(str.isprintable, found), None):
+            raise AgentError(
+                f"OAH cannot turn off the skill {unusual!r}, because its path is not printable",
+                code="option_unsupported",
+                hint="rename its directory",
+            )
+        skills.update(found)
         if not (left := left - searched):
             raise AgentError(
                 f"OAH cannot turn off the checkout's skills, because {root.root} has too many directories",

@@ -1,5 +1,6 @@
 """A program that ignores its checkout's configuration loads none of the checkout's skills."""
 
+import os
 from contextlib import closing
 
 import pytest
@@ -37,3 +38,11 @@ def test_checkout_whose_skills_cannot_all_be_found_is_refused(tmp_path, plan):
     with pytest.raises(AgentError, match="too many directories") as caught:
         plan()
     assert caught.value.code == "option_unsupported"
+
+
+@pytest.mark.parametrize("name", ["tab\there", "no\xa0break", "zero\u200bwidth", os.fsdecode(b"latin\xe9")])
+def test_skill_whose_path_is_not_printable_is_refused(tmp_path, plan, name):
+    (tmp_path / ".agents/skills/ship").rename(tmp_path / ".agents/skills" / name)
+    with pytest.raises(AgentError, match="not printable") as caught:
+        plan()
+    assert (caught.value.code, caught.value.message.isprintable()) == ("option_unsupported", True)
