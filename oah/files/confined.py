@@ -7,6 +7,7 @@ operations in that session's sandbox: see `oah.adapters.agents.host.sandbox.chos
 
 from __future__ import annotations
 
+import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
@@ -66,6 +67,11 @@ class ConfinedFile:
         """Open an existing regular file that belongs to the agent and has no other hard links."""
         descriptor = self.directory.call(operations.open_file, self.name, self.directory.owner, writable)
         return open(descriptor, "r+b" if writable else "rb")
+
+    def read(self, limit: int) -> bytes:
+        """Return up to `limit` bytes of a file that `open` accepts, without allocating more than its size."""
+        with self.open() as file:
+            return file.read(min(limit, os.fstat(file.fileno()).st_size))
 
     def measure(self) -> int | None:
         """Return the entry's size, or None if there is none or it cannot be reached."""

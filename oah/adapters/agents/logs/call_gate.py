@@ -33,6 +33,15 @@ done
 rm -f "$ticket.held.go"
 """
 _MAX_TICKETS = 1_000
+_MIN_POLL_SECONDS = 0.005
+
+
+def limit_wait(seconds: float, *, silent_seconds: float) -> float:
+    """Shorten a wait for a program's messages, because a ticket arrives without one.
+
+    Most tickets closely follow a message. The polls therefore slow down as the program stays silent.
+    """
+    return min(seconds, max(silent_seconds / 4, _MIN_POLL_SECONDS))
 
 
 class CallGate:
@@ -64,8 +73,7 @@ class CallGate:
 
 def _read_step(ticket: ConfinedFile, options: OptionsTable) -> StepReport | None:
     """Return the start of a held call. A ticket that cannot be parsed counts as a call of an unknown tool."""
-    with ticket.open() as file:
-        call = parse_transcript_line(file.read(MAX_READ_BYTES)) or {}
+    call = parse_transcript_line(ticket.read(MAX_READ_BYTES)) or {}
     name = get_text(call, "tool_name")
     if name.startswith(tuple(options.hook_unheld_tools)):
         return None

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from oah.adapters.agents.logs.call_gate import GATE_SCRIPT, GATE_SECONDS, CallGate
+from oah.adapters.agents.logs.call_gate import GATE_SCRIPT, GATE_SECONDS, CallGate, limit_wait
 from oah.core.dialogue.config.options import OptionsTable
 from oah.files.confined import Tree
 from tests.support import eventually
@@ -57,3 +57,10 @@ def test_call_that_is_not_stored_in_time_is_refused_and_its_step_is_closed(gate,
     assert hook.wait(30) == 2
     gate.admit(is_stored=True)
     assert [step.outcome for step in gate.steps] == [None, "denied"]
+
+
+@pytest.mark.parametrize(
+    ("seconds", "silent_seconds", "expected"), [(0.25, 0, 0.005), (0.25, 0.2, 0.05), (0.25, 60, 0.25), (0, 0.2, 0)]
+)
+def test_gate_is_polled_often_only_while_the_program_is_active(seconds, silent_seconds, expected):
+    assert limit_wait(seconds, silent_seconds=silent_seconds) == expected
