@@ -112,8 +112,8 @@ def _record_moves(home: Path, moves: Mapping[str, str]) -> None:
     status = home.stat()
     file = Tree(home, (None, None)).file(MOVES_FILE)
     earlier: list[object] = []
-    with contextlib.suppress(OSError, ValueError, TypeError, RecursionError), file.open() as opened:
-        earlier = list(json.loads(opened.read(_MAX_SCRIPT_BYTES)))
+    with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
+        earlier = list(json.loads(file.read(_MAX_SCRIPT_BYTES)))
     Tree(home, (status.st_uid, status.st_gid)).file(MOVES_FILE).replace(json.dumps([*earlier, moves]).encode())
 
 

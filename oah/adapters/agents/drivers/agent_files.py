@@ -72,16 +72,15 @@ def _remove_if_unchanged(target: ConfinedFile, content: bytes) -> None:
 def _render(session: SessionFiles, file: StartFile) -> bytes:
     spec = session.spec
     if file.resume_from and spec.session_ref:
-        with suppress(OSError), session.cwd.file(file.resume_from).open() as source:
-            return source.read(_MAX_COPY_BYTES)
+        with suppress(OSError):
+            return session.cwd.file(file.resume_from).read(_MAX_COPY_BYTES)
     return _expand(file.text, file, spec)
 
 
 def _update_variables(target: ConfinedFile, file: StartFile, spec: AgentSpec) -> None:
     """Give the unedited paragraphs of a start file the session's current values, and keep the rest of the file."""
     try:
-        with target.open() as existing:
-            stored = existing.read(_MAX_COPY_BYTES)
+        stored = target.read(_MAX_COPY_BYTES)
     except OSError:
         return  # A link leads to the user's own configuration.
     lines = stored.split(b"\n")

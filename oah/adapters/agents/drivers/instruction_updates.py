@@ -85,8 +85,7 @@ class InstructionUpdates:
 
     def _read(self) -> KnownInstructions | None:
         try:
-            with self._file.open() as file:
-                stored = json.loads(file.read(_MAX_BYTES))
+            stored = json.loads(self._file.read(_MAX_BYTES))
         except FileNotFoundError:
             return None
         except (OSError, ValueError, RecursionError):

@@ -94,8 +94,7 @@ class StrayTurns:
     def _read(self) -> Usage | None:
         """Return the recorded usage. The agent can edit the file, so damaged content counts as unknown usage."""
         try:
-            with self._file.open() as file:
-                return Usage(**json.loads(file.read(_MAX_BYTES))).sanitized()
+            return Usage(**json.loads(self._file.read(_MAX_BYTES))).sanitized()
         except OSError:
             return None
         except (ValueError, TypeError, RecursionError):

@@ -97,8 +97,7 @@ def read_config(session: SessionFiles, layout: SettingsLayout) -> dict[str, Any]
         if linked := session.spec.home_links.get(f"{layout.directory}/config.toml"):
             content = session.reach("/").call(file_server.read_through_links, linked, _MAX_FILE_BYTES)
         else:
-            with _locate(session.spec, layout, "config.toml").open() as file:
-                content = file.read(_MAX_FILE_BYTES)
+            content = _locate(session.spec, layout, "config.toml").read(_MAX_FILE_BYTES)
         return read_as_json(content.decode())
     return {}
 
@@ -123,8 +122,7 @@ def _lend(session: SessionFiles, layout: SettingsLayout, files: Mapping[str, Pro
 
 
 def _move(source: ConfinedFile, target: ConfinedFile) -> None:
-    with source.open() as file:
-        target.replace(file.read(_MAX_FILE_BYTES))
+    target.replace(source.read(_MAX_FILE_BYTES))
     source.remove()
 
 
@@ -144,8 +142,7 @@ def _take_list(file: ConfinedFile) -> list[str]:
     The agent can write to this file, so names that lead out of the directory are left out.
     """
     try:
-        with file.open() as opened:
-            names = os.fsdecode(opened.read(_MAX_LIST_BYTES)).split("\0")
+        names = os.fsdecode(file.read(_MAX_LIST_BYTES)).split("\0")
         file.remove()
     except OSError:
         return []

@@ -58,10 +58,11 @@ class Checkpoint:
         patterns = (*signals.files, *signals.extra_files) if signals else (resume.record,)
         self._patterns = [each for each in patterns if each and not each.startswith(("{scratch}", "{stdout}"))]
 
-    def save(self, run_id: str, ref: str | None, *, first: bool, turn: str = "") -> None:
+    def save(self, run_id: str, ref: str | None, *, first: bool, turn: str = "", answered: bool | None = None) -> None:
         """Record the transcript's size before a turn. `first` means that the conversation is still empty.
 
-        If the turn repeats the saved one's input, the size before the first attempt is kept for a rollback.
+        If the turn repeats the saved one's input, the size before the first attempt is kept for a rollback. `answered`
+        is False if the driver will call `set_answered`.
         """
         files = {file.name: [size, _digest(file, size)] for file, size in self._transcripts(ref).items()}
         saved = {"run": run_id, "first": first, "files": files, "turn": turn, "input": turn.rpartition("/")[0]}
@@ -69,7 +70,7 @@ class Checkpoint:
             earlier = _read_saved(self._file)
             if saved["input"] and earlier["input"] == saved["input"] and not first:
                 saved["origin"] = earlier.get("origin") or {"first": earlier["first"], "files": earlier["files"]}
-        self._write(saved)
+        self._write({**saved, "answered": answered})
         self._kept_run = None
 
     def continue_turn(self) -> None:
@@ -92,10 +93,10 @@ class Checkpoint:
             return request
         return replace(request, input=request.input + REPEAT_NOTE)
 
-    def set_answered(self, *, answered: bool, attempt: int = 0) -> None:
-        """Record whether the model has responded in the saved turn, for drivers that do not read the transcript."""
-        if (self._saved.get("answered"), self._saved.get("attempt")) != (answered, attempt):
-            self._write({**self._saved, "answered": answered, "attempt": attempt})
+    def set_answered(self, attempt: int) -> None:
+        """Record that the model has responded in the saved turn, for drivers that do not read the transcript."""
+        if (self._saved.get("answered"), self._saved.get("attempt")) != (True, attempt):
+            self._write({**self._saved, "answered": True, "attempt": attempt})
 
     def close_turn(self) -> None:
         """Record that the saved turn must not be continued."""
@@ -135,8 +136,7 @@ class Checkpoint:
         if not self._moves.exists():
             return
         try:
-            with self._moves.open() as opened:
-                history = json.loads(opened.read(MAX_READ_BYTES))
+            history = json.loads(self._moves.read(MAX_READ_BYTES))
             saved, marks = self._read() if self._file.exists() else ({}, {})
             for file in self._transcripts(self._spec.session_ref):
                 if file.directory == self._file.directory and file.name.endswith(".jsonl"):
@@ -215,8 +215,7 @@ def read_logged_inputs(files: SessionFiles, rules: SignalRules, ref: str) -> Log
 
 
 def _read_saved(file: ConfinedFile) -> Any:
-    with file.open() as opened:
-        return parse_transcript_line(opened.read(MAX_READ_BYTES))
+    return parse_transcript_line(file.read(MAX_READ_BYTES))
 
 
 def _relocate(file: ConfinedFile, history: list[dict[str, str]], mark: tuple[int, Any]) -> tuple[int, Any]:

@@ -336,13 +336,13 @@ class ProtocolAgent(CodingAgent):
             return request
         request = self._checkpoint.mark_repeat(request)
         first = not (self._prompted or self.conversation.is_resuming)
-        self._checkpoint.save(request.run_id, self.resume_info.session_ref, first=first, turn=request.turn)
-        self._checkpoint.set_answered(answered=False)
+        ref = self.resume_info.session_ref
+        self._checkpoint.save(request.run_id, ref, first=first, turn=request.turn, answered=False)
         return request
 
     def _record_progress(self, request: TurnRequest, progress: TurnProgress) -> None:
         if progress.answered:
-            self._checkpoint.set_answered(answered=True, attempt=request.attempt)
+            self._checkpoint.set_answered(request.attempt)
         request.progressed(progress)
 
     @property

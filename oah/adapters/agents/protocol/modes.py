@@ -86,8 +86,7 @@ class SessionMode:
         A record from another permission level is deleted, so that it cannot apply again when that level returns.
         """
         with suppress(OSError, ValueError, RecursionError):
-            with self._file.open() as file:
-                stored = json.loads(file.read(_MAX_BYTES))
+            stored = json.loads(self._file.read(_MAX_BYTES))
             latest = Planning(get_text(stored, "level"), get_text(stored, "began"), get_text(stored, "ended"))
             if latest.level == self._level and latest.began.isidentifier() and f"_{latest.ended}".isidentifier():
                 return latest
