@@ -13,7 +13,7 @@ from oah.core.model.sessions.drivers import Drivers
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.sessions.agent_offers import AgentNeeds
 from oah.ports.attach import NullWorkerConnector, WorkerConnector
-from oah.ports.blobs import Blobs, MapRequests
+from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.repositories import Forge
@@ -56,7 +56,6 @@ class ApiContext:
     ids: Ids
     telemetry: Telemetry
     blobs: Blobs
-    map_blob_requests: MapRequests = map
     files: SessionFiles
     secrets: WorkspaceSecrets
     forges: ForgeAccess

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.errors import InvalidRequest
-from oah.ports.blobs import Blobs, MapRequests
+from oah.ports.blobs import Blobs
 from oah.ports.store.protocol import Store
 from oah.settings import Settings
 from oah.settings.blobs import DATABASE_BLOBS_URL, parse_s3_url
-
-_S3_THREADS = 16
 
 
 def open_blobs(settings: Settings, store: Store) -> Blobs:
@@ -41,17 +37,3 @@ def open_blobs_at(address: str, store: Store) -> Blobs:
             hint="install OAH again with the s3 extra; see docs/how-to/install.md",
         ) from error
     return S3Blobs(**location._asdict())
-
-
-def choose_request_map(settings: Settings) -> MapRequests:
-    """Return the `map` function for blob store requests: concurrent for S3, and sequential for other stores.
-
-    On S3, a run's blobs take a dozen round trips to delete. With `database://`, concurrent requests would take the
-    connections that dispatch needs.
-    """
-    return _map_in_threads if urlsplit(settings.blobs_url or "").scheme == "s3" else map
-
-
-def _map_in_threads(request: Callable[[str], int], names: Iterable[str]) -> list[int]:
-    with ThreadPoolExecutor(_S3_THREADS, "blobs") as pool:
-        return list(pool.map(request, names))

@@ -8,16 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from oah.errors import PayloadTooLarge, RequestError
 
 MAX_BYTES = 128 * 1024 * 1024
 _KEY = re.compile(r"(?!.*(?:\A|/)\.)[A-Za-z0-9._-]+(?:/[A-Za-z0-9._-]+)*\Z")
-
-
-MapRequests = Callable[[Callable[[str], int], Iterable[str]], Iterable[int]]
-"""Works like `map`, but may make several of the calls at once."""
+T = TypeVar("T")
 
 
 class Blobs(Protocol):
@@ -55,6 +52,9 @@ class Blobs(Protocol):
 
     def delete(self, key: str) -> bool:
         """Delete a blob and return whether it existed. Idempotent."""
+
+    def map_requests(self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
+        """Work like `map` for a function that calls this store, but overlap the calls if that is faster."""
 
 
 def check_key(key: str) -> None:

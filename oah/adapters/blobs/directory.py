@@ -10,12 +10,15 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from typing import TypeVar
 
 from oah.errors import Unavailable
 from oah.files.atomic import write_atomic
 from oah.ports.blobs import MAX_BYTES, check_key, check_size
+
+T = TypeVar("T")
 
 
 class DirectoryBlobs:
@@ -94,6 +97,10 @@ class DirectoryBlobs:
             if key.count("/") > 1:  # the root and top-level directories have concurrent writers
                 path.parent.rmdir()
         return True
+
+    def map_requests(self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
+        """Make one call after another, because starting a thread costs more than a call."""
+        return map(request, names)
 
     def _path(self, key: str) -> Path:
         check_key(key)

@@ -6,7 +6,7 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import timedelta
 from typing import TypeVar
 
@@ -87,6 +87,9 @@ class RetryingBlobs:
     def delete(self, key: str) -> bool:
         self._take_size(key)
         return self._blobs.delete(key)
+
+    def map_requests(self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
+        return self._blobs.map_requests(request, names)
 
     def _retry(self, operation: Callable[[], T], *, retry_operation: Callable[[], T] | None = None) -> T:
         deadline = math.inf

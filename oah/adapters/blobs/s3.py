@@ -17,11 +17,12 @@ import posixpath
 import secrets
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import pairwise
-from typing import Any
+from typing import Any, TypeVar
 
 import boto3
 from botocore.config import Config
@@ -32,7 +33,9 @@ from botocore.utils import determine_content_length
 from oah.errors import Unavailable
 from oah.ports.blobs import MAX_BYTES, check_key, check_size, read_up_to
 
+T = TypeVar("T")
 SEGMENT_BYTES = 512 * 1024
+_THREADS = 16
 _CACHED_TAILS = 64
 _SMALL_BODY_BYTES = 1024 * 1024
 _SEGMENTS = ".segments/"
@@ -149,6 +152,16 @@ class S3Blobs:
                 key = name.removeprefix(self._prefix)
                 if key and "/." not in f"/{key}" and not key.endswith("/"):
                     yield key, size
+
+    def map_requests(self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
+        """Overlap the calls, because each waits for at least one round trip."""
+        waiting = list(names)
+        with ThreadPoolExecutor(_THREADS, "blobs") as pool:
+            try:
+                results = pool.map(request, waiting)
+            except RuntimeError:  # No thread could start.
+                results = map(request, waiting)
+            return list(results)
 
     def delete(self, key: str) -> bool:
         """Delete a blob, and return whether it existed.

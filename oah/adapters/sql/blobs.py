@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
 
 from sqlalchemy import Connection, delete, func, insert, select
 
@@ -13,6 +14,7 @@ from oah.adapters.sql.schema.blobs import blob_chunks
 from oah.errors import OahError, RequestError, Unavailable
 from oah.ports.blobs import MAX_BYTES, check_key, check_size, read_up_to
 
+T = TypeVar("T")
 CHUNK_BYTES = 1024 * 1024
 _READ_BYTES = 4 * CHUNK_BYTES
 _KEYS_PER_QUERY = 1000
@@ -95,6 +97,10 @@ class SqlBlobs:
             if len(page) < _KEYS_PER_QUERY:
                 return
             after = page[-1][0]
+
+    def map_requests(self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
+        """Make one call after another, because more would take the connections that dispatch needs."""
+        return map(request, names)
 
     def delete(self, key: str) -> bool:
         check_key(key)

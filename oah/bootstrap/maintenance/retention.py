@@ -7,7 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta
 
 from oah.adapters.system.clock import SystemClock
-from oah.bootstrap.blobs import choose_request_map, open_blobs
+from oah.bootstrap.blobs import open_blobs
 from oah.bootstrap.resources import ProcessResources, open_broker, open_database
 from oah.controller.config import ControllerConfig, build_retention_rules
 from oah.ports.telemetry import NullTelemetry
@@ -42,7 +42,6 @@ def open_pruner(settings: Settings) -> Iterator[RetentionPruner]:
             window=rows,
             windows=None,
             clock=SystemClock(),
-            map_requests=choose_request_map(settings),
         )
 
 
@@ -56,7 +55,6 @@ def declare_retention_duties(resources: ProcessResources, rules: ControllerConfi
         telemetry,
         *rules.pruning,
         clock=resources.clock,
-        map_requests=choose_request_map(resources.settings),
     )
     prune = PacedRetention(pruner, resources.clock, telemetry, rules.prune_every)
     move_poison = PoisonSweep(store.dead_letters, broker)
@@ -68,7 +66,6 @@ def declare_retention_duties(resources: ProcessResources, rules: ControllerConfi
         clock=resources.clock,
         ids=resources.ids,
         telemetry=telemetry,
-        map_requests=choose_request_map(resources.settings),
     )
     return [
         Duty(

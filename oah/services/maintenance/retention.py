@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from oah.core.model.storage.artifact import home_archive_prefix, run_blob_prefixes
 from oah.core.policy.maintenance.retention import PruneStep, RetentionKind, RetentionRules, plan_pruning
 from oah.core.policy.storage import setup_cache
-from oah.ports.blobs import Blobs, MapRequests
+from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.clock import Clock
 from oah.ports.store.maintenance.retention import RetentionCursor, RetentionStore
@@ -47,7 +47,6 @@ class RetentionPruner:
     windows: int | None = 8
     """Maximum batches per kind of data in one pass. None scans to the end."""
     clock: Clock = field(kw_only=True)
-    map_requests: MapRequests = field(default=map, kw_only=True)
     backlogs: dict[RetentionKind, datetime] = field(default_factory=dict, init=False)
     """The kinds whose scans the last passes did not finish, with the time since which their next records are due."""
     _marks: dict[RetentionKind, RetentionCursor] = field(default_factory=dict)
@@ -114,7 +113,7 @@ class RetentionPruner:
         found = self.store.find_expired_recordings(age, after=after, limit=self.window)
         if dry_run or not found.items:
             return len(found.items), found.mark
-        deleted = sum(self.map_requests(self.blobs.delete, [each.key for each in found.items]))
+        deleted = sum(self.blobs.map_requests(self.blobs.delete, [each.key for each in found.items]))
         if missing := len(found.items) - deleted:
             log.warning("%d expired recordings were not found; check that workers use the same blob store", missing)
         self.store.clear_recording_refs(found.items)
@@ -151,7 +150,7 @@ class RetentionPruner:
         found = self.store.find_prunable_runs(age, after=after, limit=self.window, with_events=dry_run)
         if dry_run:
             return len(found.ids), found.mark
-        list(self.map_requests(self.blobs.delete, found.blobs))
+        list(self.blobs.map_requests(self.blobs.delete, found.blobs))
         # No row references the recordings of lost attempts or the results of retried ones.
         self._delete_below([prefix for run_id in found.ids for prefix in run_blob_prefixes(run_id)])
         return self.store.prune_runs(found.ids, age), found.mark
@@ -160,4 +159,4 @@ class RetentionPruner:
         def delete_all(prefix: str) -> int:
             return sum(self.blobs.delete(key) for key in list(self.blobs.keys(prefix)))
 
-        list(self.map_requests(delete_all, prefixes))
+        list(self.blobs.map_requests(delete_all, prefixes))

@@ -11,6 +11,7 @@ from datetime import timedelta
 import pytest
 from click.testing import CliRunner
 
+from oah.adapters.blobs.s3 import S3Blobs
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.bootstrap.maintenance.storage_limits import build_storage_upkeep, open_session_storage
 from oah.cli.main import oah
@@ -335,10 +336,11 @@ def test_small_save_lists_once_and_uploads_all_packs_together(site, monkeypatch)
         put(key, data)
 
     monkeypatch.setattr(site.resources.blobs, "put", put_together)
+    monkeypatch.setattr(site.resources.blobs, "map_requests", S3Blobs("bucket").map_requests)
     site.worker.blobs.calls.clear()
     site.agent.will("echo 2 | tee file > ~/note")
     assert site.run()["file_warnings"] == []
-    assert site.worker.blobs.calls == ["keys", *["put"] * 5]
+    assert site.worker.blobs.calls == ["keys", "map_requests", *["put"] * 5]
 
 
 def test_unchanged_session_replaces_a_record_that_was_damaged_since_its_save(site):

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.bootstrap.blobs import choose_request_map
+from oah.adapters.blobs.s3 import S3Blobs
 from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.storage.artifact import home_archive_prefix, output_key, recording_key
@@ -24,7 +24,6 @@ from oah.ports.store.maintenance.dead_letters import DeadLetterFilter
 from oah.ports.store.maintenance.retention import RetentionCursor
 from oah.ports.store.protocol import CommandKind, RecoveryAction
 from oah.services.runs.events import StreamSource, find_reset_position
-from oah.settings import Settings
 from tests.support.harnesses.retention import DAY, RULES, age, age_all, build_pruner, done, prune
 from tests.support.harnesses.store_driver import StoreDriver
 
@@ -375,6 +374,8 @@ def test_plan_orders_dependents_first_and_clamps_ages() -> None:
 class DistantBlobs(DirectoryBlobs):
     """Answers a deletion only while a second one is in flight, and refuses the keys in `refused`."""
 
+    map_requests = S3Blobs.map_requests
+
     def __init__(self, root, refused):
         super().__init__(root)
         self._pair = threading.Barrier(2)
@@ -395,5 +396,5 @@ def test_requests_to_s3_overlap_and_rows_outlast_a_failed_one(store_driver, tmp_
         blobs.put(key, b"x")
     age_all(store_driver, 31 * DAY)
     with pytest.raises(Unavailable) if is_refused else nullcontext():
-        prune(store_driver, blobs, map_requests=choose_request_map(Settings(blobs_url="s3://bucket")))
+        prune(store_driver, blobs)
     assert (count(store_driver, "runs"), list(blobs.keys(""))) == ((2, keys[1:]) if is_refused else (0, []))
