@@ -75,3 +75,14 @@ def test_removed_submodule_is_deleted_unless_it_has_work(session, work, code):
     session.run(work, publish=False)
     session.server.on(BRANCH, "git rm -qf 'my lib'")
     assert session.run(f"echo b > b; test {'-e' if code else '! -e'} 'my lib'").code == code
+
+
+def test_replaced_submodule_uses_its_new_remote(session):
+    session.server.on(BRANCH, ADD)
+    session.run("true", publish=False)
+    session.server.on(BRANCH, "git rm -qf 'my lib'; rm -rf .git/modules")
+    session.run("true", publish=False)
+    session.server.on(BRANCH, ADD.replace("lib.git", "inner.git"))
+    session.run("{ cat 'my lib/inner.txt'; git -C 'my lib' remote get-url origin; } > seen")
+    content, url = git(session.server.path, "show", f"{BRANCH}:seen").split()
+    assert (content, url.rpartition("/")[2]) == ("inner", "inner.git")

@@ -43,7 +43,11 @@ class CloneSubmodules:
     def store_repository(self, name: str, url: str, archive: IO[bytes]) -> None:
         """Store a submodule's repository, so that `git submodule update` needs no server.
 
-        `archive` is a tar file with paths below `.git`. An earlier repository of that name keeps its files.
+        `archive` is a tar file with paths below `.git`. An earlier repository of that name keeps its files, and gets
+        the new URL.
         """
-        script = 'tar -x --no-same-owner --skip-old-files -C .git && g config "submodule.$1.url" "$2"'
+        script = (
+            'tar -x --no-same-owner --skip-old-files -C .git && g config "submodule.$1.url" "$2" && '
+            'g config -f ".git/modules/$1/config" remote.origin.url "$2"'
+        )
         self._shell.run(script, name, url, stdin=archive)
