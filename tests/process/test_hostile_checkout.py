@@ -65,7 +65,6 @@ def attempt(laptop, *words, **env):
     return subprocess.run([OAH, *words], capture_output=True, check=False, **options)
 
 
-@pytest.mark.journey
 def test_checkout_runs_no_command_and_receives_no_key(laptop):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         marker = plant(laptop, f"http://127.0.0.1:{listener.getsockname()[1]}")

@@ -9,6 +9,7 @@ from tests.support import eventually
 WRONG = {"secrets_key": "wrong-key-" * 4}
 
 
+@pytest.mark.expensive
 def test_worker_with_the_wrong_key_leaves_the_run_to_one_that_has_it(site):
     site.client.set_secret("DB", "a-password")
     site.open_session(env={"DB": {"secret": "DB"}})

@@ -155,7 +155,6 @@ def test_lost_responses_and_a_lost_host_repeat_no_work_and_lose_no_result(site):
     lead.end()
 
 
-@pytest.mark.journey
 def test_waiting_lead_continues_after_a_lost_worker(site):
     lead = start_lead(site)
     lead.delegate().end()

@@ -352,7 +352,6 @@ def test_requeue_safe_resumes_only_if_no_call_is_in_doubt(site, action, calls):
     assert (site.client.run(run)["recovery"] or {}).get("calls_in_doubt") == calls
 
 
-@pytest.mark.journey
 def test_quarantine_names_the_call_everywhere_and_a_requeue_continues_the_turn(site):
     run = interrupt(site, "kill", "agent", "requeue_safe")
     assert DEPLOY in site.result(run)["error"]["message"]

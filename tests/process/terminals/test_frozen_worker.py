@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-pytestmark = [pytest.mark.process, pytest.mark.timeout(90)]
+pytestmark = [pytest.mark.process, pytest.mark.expensive, pytest.mark.timeout(90)]
 
 LEASE_SECONDS = 1.2
 WORKER = f"""
@@ -40,6 +40,7 @@ def start_worker(directory, *, kills):
             worker.kill()
 
 
+@pytest.mark.journey
 def test_frozen_worker_is_killed_and_says_where_it_was(tmp_path):
     with start_worker(tmp_path, kills=True) as worker:
         _, log = worker.communicate("freeze\n", timeout=60)
