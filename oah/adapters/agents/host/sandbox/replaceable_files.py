@@ -62,8 +62,9 @@ class ReplaceableFiles:
 
 def _follow(path: str) -> Iterator[str]:
     directory, name = os.path.split(path)
-    yield os.path.join(os.path.realpath(directory), name)
-    yield os.path.realpath(path)
+    yield (entry := os.path.join(os.path.realpath(directory), name))
+    if os.path.islink(entry):
+        yield os.path.realpath(entry)
 
 
 def _identify(entry: str, *, is_exposed: bool) -> tuple[int, int] | None:
