@@ -3,6 +3,8 @@
 import threading
 from datetime import timedelta
 
+import pytest
+
 from oah.errors import Unavailable
 from tests.support import eventually
 
