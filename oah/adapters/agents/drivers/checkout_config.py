@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import filterfalse
 from pathlib import PurePath
 
 from oah.adapters.agents.host.sandbox import file_server, session_roots
@@ -70,11 +69,11 @@ def _find_skills(roots: list[ChosenDirectory]) -> list[str]:
             found, searched = root.call(file_server.find_in_subdirectories, "SKILL.md", left)
         except OSError as error:
             raise AgentError(f"cannot list the skills in {root.root}: {error.strerror}", code="spawn_failed") from error
-        if unusual := next(filterfalse(str.isprintable, found), None):
+        if unusual := next((path for path in found if path.encode(errors="replace").decode() != path), None):
             raise AgentError(
-                f"OAH cannot turn off the skill {unusual!r}, because its path is not printable",
+                f"OAH cannot turn off the skill {unusual!r}, because its path is not valid UTF-8",
                 code="option_unsupported",
-                hint="rename its directory",
+                hint="rename the directory whose name has another encoding",
             )
         skills.update(found)
         if not (left := left - searched):

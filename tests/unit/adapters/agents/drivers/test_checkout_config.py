@@ -27,7 +27,10 @@ def plan(tmp_path):
     return plan
 
 
-def test_skill_is_turned_off(plan):
+@pytest.mark.parametrize("name", ["a", "tab\there", "no\xa0break", "zero\u200bwidth"])
+def test_skill_is_turned_off(tmp_path, plan, name):
+    (tmp_path / ".agents/skills" / name).mkdir()
+    (tmp_path / ".agents/skills/ship").rename(tmp_path / ".agents/skills" / name / "ship")
     assert "ship/SKILL.md" in str(plan())
 
 
@@ -41,9 +44,8 @@ def test_checkout_whose_skills_cannot_all_be_found_is_refused(tmp_path, plan):
     assert caught.value.code == "option_unsupported"
 
 
-@pytest.mark.parametrize("name", ["tab\there", "no\xa0break", "zero\u200bwidth", os.fsdecode(b"latin\xe9")])
-def test_skill_whose_path_is_not_printable_is_refused(tmp_path, plan, name):
-    (tmp_path / ".agents/skills/ship").rename(tmp_path / ".agents/skills" / name)
-    with pytest.raises(AgentError, match="not printable") as caught:
+def test_skill_whose_path_is_not_utf8_is_refused(tmp_path, plan):
+    (tmp_path / ".agents/skills/ship").rename(tmp_path / ".agents/skills" / os.fsdecode(b"latin\xe9"))
+    with pytest.raises(AgentError, match="not valid UTF-8") as caught:
         plan()
     assert (caught.value.code, caught.value.message.isprintable()) == ("option_unsupported", True)
