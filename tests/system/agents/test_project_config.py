@@ -60,7 +60,7 @@ def build_files(branch, markers):
         ".codex/config.toml": config,
         ".codex/rules/project.rules": f'prefix_rule(["touch", "{markers}/allowed-{branch}"], decision="forbidden")',
         f".agents/skills/{branch}-skill/SKILL.md": describe("skill"),
-        f".agents/skills/{branch}\u3000\tskill/SKILL.md": describe("skill"),
+        f".agents/skills/{branch}\u3000skill/SKILL.md": describe("skill"),
         "AGENTS.md": f"mark-{branch}-instruction",
     }
 
