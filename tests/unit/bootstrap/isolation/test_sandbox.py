@@ -178,7 +178,8 @@ def test_credential_file_is_sealed_unless_the_agent_creates_files_beside_it(
     monkeypatch.setattr(sandbox, "_choose_mechanism", lambda _: mechanism)
     monkeypatch.setattr(sandbox, "_find_general_gap", lambda _: None)
     file = tmp_path / file
-    for directory in (file.parent, tmp_path / "project/.git"):
+    # An agent's own sandbox can leave an empty `.git` behind, which marks no checkout.
+    for directory in (file.parent, tmp_path / "project/.git/objects", tmp_path / ".git"):
         directory.mkdir(parents=True)
     file.write_text("hunter2")
     worker = {"shared_paths": [tmp_path / "shared"]}

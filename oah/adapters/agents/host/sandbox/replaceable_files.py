@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from oah.core.policy.isolation.sandbox import is_within
+from oah.files.checkouts import find_top
 
 _KERNEL_DIRECTORIES = ("/dev", "/proc")
 """Their links, such as `/dev/stdin`, cannot be replaced."""
@@ -49,7 +50,7 @@ class ReplaceableFiles:
         """Return the checkout or directory that a session in `cwd` works on, if that exposes one of the files."""
         if not (entries := self.locate()):
             return None
-        project = next((each for each in (cwd, *cwd.parents) if os.path.lexists(each / ".git")), cwd)
+        project = find_top(cwd) or cwd
         inside = (each for each in entries if is_within(each, str(project)))
         return project if any(self.is_exposed(each, [project]) for each in inside) else None
 
