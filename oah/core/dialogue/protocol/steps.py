@@ -67,6 +67,7 @@ class StepLog:
             return update
         is_new = call_id not in self._open_tools
         call = self._open_tools.setdefault(call_id, {})
+        has_new_input = update.get("rawInput") not in (None, call.get("rawInput"))
         call.update((key, value) for key, value in update.items() if value is not None)
         if chunk := get_text(update, "_meta", "terminal_output_delta", "data") or get_text(
             update, "_meta", "terminal_output", "data"
@@ -74,6 +75,8 @@ class StepLog:
             self._outputs[call_id] = (self._outputs.get(call_id, "") + chunk)[:_MAX_STREAMED_CHARACTERS]
         if call_id not in self._started_tools and not (is_new and _awaits_input(call)):
             self._start_tool(call_id, call)
+        elif has_new_input and not is_new:
+            self._report_start(call_id, call)
         if outcome := _OUTCOMES.get(get_text(update, "status")):
             self._end_tool(call_id, outcome, _describe_output(call, self._outputs.pop(call_id, "")))
         return call
@@ -105,6 +108,9 @@ class StepLog:
         self.end_model_call(StepOutcome.COMPLETED)
         self._started_tools.add(call_id)
         self._is_in_script |= self._is_scripted(call)
+        self._report_start(call_id, call)
+
+    def _report_start(self, call_id: str, call: Json) -> None:
         name = get_text(call, "name") or get_text(call, "_meta", "toolName") or get_text(call, "kind")
         self._reports.append(StepReport(call_id, StepKind.TOOL, name or "tool", data=self._describe(call)))
 

@@ -31,8 +31,8 @@ def select_step_timeout(run: Run, kind: str) -> timedelta | None:
 class StepTracker:
     """The steps of one attempt. Times are seconds on one monotonic clock.
 
-    Returned reports are ready to store: each step has one start, at most one end, and an ID that is unique within the
-    attempt even if the program reuses its own IDs in the next turn.
+    Returned reports are ready to store: each step has a start, at most one end, and an ID that is unique within the
+    attempt even if the program reuses its own IDs in the next turn. A start is repeated only if its data has changed.
     """
 
     last_report_at: float | None = None
@@ -53,10 +53,15 @@ class StepTracker:
             start = StepReport(str(self._count), report.kind, name or report.kind.value, None, data)
             self._open[key] = (start, now)
             stored.append(start)
-        if report.outcome is not None and key in self._open:
-            start, _ = self._open.pop(key)
-            outcome = StepOutcome.TIMED_OUT if start is self._overdue else report.outcome
-            stored.append(StepReport(start.call_id, start.kind, name, outcome, data))
+        if key not in self._open:
+            return stored
+        start, started_at = self._open[key]
+        if report.outcome is not None:
+            del self._open[key]
+            stored.append(StepReport(start.call_id, start.kind, name, self._decide(start, report.outcome), data))
+        elif (updated := {**start.data, **data}) != start.data:
+            stored.append(replace(start, data=updated))
+            self._open[key] = (stored[-1], started_at)
         return stored
 
     def overdue(
@@ -78,13 +83,17 @@ class StepTracker:
     def end_turn(self) -> list[StepReport]:
         """Close the steps that are still open and return their end reports."""
         ends = [
-            replace(start, outcome=StepOutcome.TIMED_OUT if start is self._overdue else StepOutcome.ABANDONED, data={})
+            replace(start, outcome=self._decide(start, StepOutcome.ABANDONED), data={})
             for start, _ in self._open.values()
         ]
         self._open.clear()
         self._seen.clear()
         self._overdue = None
         return ends
+
+    def _decide(self, start: StepReport, outcome: StepOutcome) -> StepOutcome:
+        is_overdue = self._overdue is not None and self._overdue.call_id == start.call_id
+        return StepOutcome.TIMED_OUT if is_overdue else outcome
 
 
 def _shorten(data: Mapping[str, Any]) -> dict[str, Any]:

@@ -100,6 +100,21 @@ def test_agent_steps_are_idempotent_sanitized_and_fenced(store_driver: StoreDriv
     store_driver.audit()
 
 
+@pytest.mark.parametrize("batch_size", [1, 2])
+def test_repeated_start_updates_the_data_of_an_open_step_without_an_event(store_driver, batch_size):
+    run = store_driver.submit()
+    fence = fence_of(store_driver.start())
+    record, list_steps = store_driver.store.agent_steps.record, store_driver.store.runs.list_steps
+    starts = [AgentStep(fence, StepReport("1", StepKind.TOOL, "ship", data={"input": each})) for each in ("", "7")]
+    record(starts[:batch_size])
+    assert record(starts) == {}
+    assert [(step.outcome, step.data) for step in list_steps(run.id)] == [(None, {"input": "7"})]
+
+    record([AgentStep(fence, StepReport("1", StepKind.TOOL, outcome=StepOutcome.COMPLETED)), starts[0]])
+    assert [(step.outcome, step.data) for step in list_steps(run.id)] == [("completed", {"input": "7"})]
+    assert store_driver.events()[2:] == ["run.step_started", "run.step_finished"]
+
+
 def test_one_batch_keeps_the_steps_of_two_runs_apart(store_driver: StoreDriver) -> None:
     store_driver.session(S2)
     runs = [store_driver.submit(session) for session in (S1, S2)]

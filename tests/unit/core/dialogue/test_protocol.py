@@ -154,11 +154,13 @@ def test_step_has_its_edits_with_or_without_raw_input(given):
     assert end.data["edits"] == [{"path": "a.py", "old": "x", "new": "y"}]
 
 
-@pytest.mark.parametrize(("kind", "shown"), [("execute", {"command": "make"}), ("other", "Title")])
-def test_step_waits_for_input_only_if_its_tool_always_has_some(kind, shown):
+@pytest.mark.parametrize(("kind", "placeholders"), [("execute", []), ("other", ["Title"])])
+def test_step_reports_each_new_input_and_waits_for_it_if_its_tool_always_has_some(kind, placeholders):
     steps = StepLog()
     steps.update_tool({**tool("a", "pending"), "kind": kind, "name": "Bash", "title": "Title", "rawInput": {}})
     assert steps.has_open_tools
-    for _ in range(2):
-        steps.update_tool({"toolCallId": "a", "rawInput": {"command": "make"}})
-    assert [each.data for each in steps.take_reports() if each.name == "Bash"] == [{"input": shown}]
+    partial, whole = {"command": "make"}, {"command": "make", "run_in_background": True}
+    for given in (partial, partial, None, whole):
+        steps.update_tool({"toolCallId": "a", "rawInput": given})
+    reported = [each.data["input"] for each in steps.take_reports() if each.name == "Bash"]
+    assert reported == [*placeholders, partial, whole]

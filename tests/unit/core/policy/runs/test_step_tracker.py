@@ -27,6 +27,17 @@ def test_each_step_has_one_start_and_one_end_with_an_id_of_the_attempt():
     assert tracker.report(step(name="", outcome=DONE), 5) == [step("2", name="tool"), step("2", name="", outcome=DONE)]
 
 
+def test_open_step_gets_details_that_arrive_later_but_no_new_timer():
+    tracker = StepTracker()
+    tracker.report(step(data={"input": "ship", "subagent": True}), 0)
+    assert tracker.overdue(TEN, 10) is TimeoutReason.STEP
+    late = step(name="other", data={"input": {"order": 7}})
+    assert tracker.report(late, 11) == [step("1", data={"input": {"order": 7}, "subagent": True})]
+    assert tracker.report(late, 12) == []
+    assert tracker.report(step(outcome=DONE), 13) == [step("1", outcome=StepOutcome.TIMED_OUT)]
+    assert tracker.report(step(data={"input": "too late"}), 14) == []
+
+
 def test_steps_beyond_the_limit_are_dropped():
     tracker = StepTracker(_count=MAX_TRACKED_STEPS - 1)
     assert [len(tracker.report(step(name, outcome=DONE), 0)) for name in "ab"] == [2, 0]
