@@ -86,3 +86,19 @@ def test_replaced_submodule_uses_its_new_remote(session):
     session.run("{ cat 'my lib/inner.txt'; git -C 'my lib' remote get-url origin; } > seen")
     content, url = git(session.server.path, "show", f"{BRANCH}:seen").split()
     assert (content, url.rpartition("/")[2]) == ("inner", "inner.git")
+
+
+@pytest.mark.parametrize("name", ["inner", "renamed"])
+def test_replaced_submodule_gets_its_own_submodules_and_their_remotes(session, name):
+    root = session.server.path.parent
+    create_repository(root / "deep.git", {"deep.txt": b"deep\n"})
+    other = create_repository(root / "other.git", {"other.txt": b"other\n"})
+    git(other, "-c", "protocol.file.allow=always", "submodule", "-q", "add", "../deep.git", name)
+    git(other, "commit", "-qm", "Add a submodule")
+    for change in (ADD, "git rm -qf 'my lib'; rm -rf .git/modules"):
+        session.server.on(BRANCH, change)
+        session.run("true", publish=False)
+    session.server.on(BRANCH, ADD.replace("lib.git", "other.git"))
+    session.run(f"(cd 'my lib/{name}'; cat deep.txt; git remote get-url origin) > seen")
+    content, url = git(session.server.path, "show", f"{BRANCH}:seen").split()
+    assert (content, url.rpartition("/")[2]) == ("deep", "deep.git")

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import IO
+from collections.abc import Collection, Iterable
+from itertools import chain
+from typing import IO, NamedTuple
 
 from oah.adapters.git.clone.shell import CloneShell
+
+
+class SubmoduleRepository(NamedTuple):
+    """A submodule's repository. `parent` is the git directory of its superproject, such as `.git`."""
+
+    parent: str
+    name: str
+    url: str
 
 
 class CloneSubmodules:
@@ -40,14 +49,10 @@ class CloneSubmodules:
         store = 'g -C "$1" index-pack --stdin && g -C "$1" update-ref "refs/remotes/oah/$2" "$2"'
         self._shell.run(f'[ ! -e "$1/.git" ] || {{ {store}; }}', path, commit, stdin=pack)
 
-    def store_repository(self, name: str, url: str, archive: IO[bytes]) -> None:
-        """Store a submodule's repository, so that `git submodule update` needs no server.
+    def store_repositories(self, repositories: Iterable[SubmoduleRepository], archive: IO[bytes]) -> None:
+        """Store the repositories of a submodule and its own submodules, so that `git submodule update` needs no server.
 
-        `archive` is a tar file with paths below `.git`. An earlier repository of that name keeps its files, and gets
-        the new URL.
+        `archive` is a tar file with paths below `.git`. An earlier repository of the same name keeps its files, and
+        gets the new URL.
         """
-        script = (
-            'tar -x --no-same-owner --skip-old-files -C .git && g config "submodule.$1.url" "$2" && '
-            'g config -f ".git/modules/$1/config" remote.origin.url "$2"'
-        )
-        self._shell.run(script, name, url, stdin=archive)
+        self._shell.call("store_submodules", *chain.from_iterable(repositories), stdin=archive)

@@ -41,3 +41,12 @@ list_new_submodules() {
     [ -e "$path/.git" ] || g --literal-pathspecs ls-tree HEAD -- "$path" | grep -q ^160000 || printf '%s\0' "$path"
   done
 }
+
+# Unpack repositories from standard input, and set their URLs. Each has three arguments: its parent, name and URL.
+store_submodules() {
+  tar -x --no-same-owner --skip-old-files -C .git || return
+  while [ $# -gt 0 ]; do
+    g config -f "$1/config" "submodule.$2.url" "$3" && g config -f "$1/modules/$2/config" remote.origin.url "$3" || return
+    shift 3
+  done
+}
