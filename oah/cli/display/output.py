@@ -112,7 +112,7 @@ def format_cell(value: Any, *, width: int | None = None) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, Mapping):
-        value = ",".join(f"{k}={v}" for k, v in value.items()) or "-"
+        value = ",".join(f"{k}={'-' if v is None else v}" for k, v in value.items()) or "-"
     elif isinstance(value, (list, tuple)):
         value = ",".join(str(v) for v in value) or "-"
     if not (text := str(value)).isprintable():

@@ -6,7 +6,7 @@ import pytest
 from pydantic import TypeAdapter, ValidationError
 
 from oah.api.schemas.requests import SessionKey
-from oah.cli.display.output import print_fields, print_reply
+from oah.cli.display.output import format_cell, print_fields, print_reply
 
 
 def test_names_and_values_are_one_printable_line(capsys):
@@ -28,3 +28,7 @@ def test_reply_has_its_control_codes_only_in_a_pipe(capsys, monkeypatch, reply, 
     printed = capsys.readouterr().out
     assert printed.endswith("\tb\n")
     assert ("\x1b[2J\x1b]0;title\x07" in printed, "\x1b" in printed) == (not is_terminal, not is_terminal)
+
+
+def test_missing_value_is_a_dash_also_inside_a_table():
+    assert (format_cell(None), format_cell({"session": None, "attempt": 0})) == ("-", "session=-,attempt=0")
