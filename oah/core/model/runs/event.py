@@ -47,7 +47,9 @@ class EventType(StrEnum):
     RUN_PROGRESS = "run.progress"
     """The run reported its progress."""
     RUN_STEP_STARTED = "run.step_started"
-    """The agent started a tool or model call. A step that is reported through the API has no events."""
+    """The agent started a tool or model call. Its `input` can be incomplete; the stored step gets the rest later.
+    A step that is reported through the API has no events.
+    """
     RUN_STEP_FINISHED = "run.step_finished"
     """A tool or model call ended."""
     RUN_STEERED = "run.steered"

@@ -32,11 +32,13 @@ class StepTracker:
     """The steps of one attempt. Times are seconds on one monotonic clock.
 
     Returned reports are ready to store: each step has a start, at most one end, and an ID that is unique within the
-    attempt even if the program reuses its own IDs in the next turn. A start is repeated only if its data has changed.
+    attempt even if the program reuses its own IDs in the next turn. A start is repeated only to complete its input.
     """
 
     last_report_at: float | None = None
     _open: dict[str, tuple[StepReport, float]] = field(default_factory=dict)
+    _inputs: dict[str, object] = field(default_factory=dict)
+    """The whole input of each open step."""
     _seen: set[str] = field(default_factory=set)
     _count: int = 0
     _overdue: StepReport | None = None
@@ -52,16 +54,16 @@ class StepTracker:
             self._count += 1
             start = StepReport(str(self._count), report.kind, name or report.kind.value, None, data)
             self._open[key] = (start, now)
+            self._inputs[key] = report.data.get("input")
             stored.append(start)
-        if key not in self._open:
-            return stored
-        start, started_at = self._open[key]
-        if report.outcome is not None:
-            del self._open[key]
-            stored.append(StepReport(start.call_id, start.kind, name, self._decide(start, report.outcome), data))
-        elif (updated := {**start.data, **data}) != start.data:
-            stored.append(replace(start, data=updated))
-            self._open[key] = (stored[-1], started_at)
+        elif report.outcome is None and key in self._open and _completes(report.data.get("input"), self._inputs[key]):
+            self._inputs[key] = report.data["input"]
+            stored.append(replace(self._open[key][0], data=data))
+        if report.outcome is not None and key in self._open:
+            start, _ = self._open.pop(key)
+            del self._inputs[key]
+            outcome = StepOutcome.TIMED_OUT if start is self._overdue else report.outcome
+            stored.append(StepReport(start.call_id, start.kind, name, outcome, data))
         return stored
 
     def overdue(
@@ -83,17 +85,23 @@ class StepTracker:
     def end_turn(self) -> list[StepReport]:
         """Close the steps that are still open and return their end reports."""
         ends = [
-            replace(start, outcome=self._decide(start, StepOutcome.ABANDONED), data={})
+            replace(start, outcome=StepOutcome.TIMED_OUT if start is self._overdue else StepOutcome.ABANDONED, data={})
             for start, _ in self._open.values()
         ]
         self._open.clear()
+        self._inputs.clear()
         self._seen.clear()
         self._overdue = None
         return ends
 
-    def _decide(self, start: StepReport, outcome: StepOutcome) -> StepOutcome:
-        is_overdue = self._overdue is not None and self._overdue.call_id == start.call_id
-        return StepOutcome.TIMED_OUT if is_overdue else outcome
+
+def _completes(given: object, known: object) -> bool:
+    """Return whether an input adds arguments and keeps the known ones. Any other known value is a placeholder.
+
+    A program, its hook and its permission requests describe one call differently, and in any order.
+    """
+    arguments = known if isinstance(known, Mapping) else {}
+    return isinstance(given, Mapping) and given.items() > arguments.items()
 
 
 def _shorten(data: Mapping[str, Any]) -> dict[str, Any]:

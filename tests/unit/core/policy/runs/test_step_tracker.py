@@ -27,15 +27,28 @@ def test_each_step_has_one_start_and_one_end_with_an_id_of_the_attempt():
     assert tracker.report(step(name="", outcome=DONE), 5) == [step("2", name="tool"), step("2", name="", outcome=DONE)]
 
 
-def test_open_step_gets_details_that_arrive_later_but_no_new_timer():
+@pytest.mark.parametrize(
+    ("known", "late", "is_stored"),
+    [
+        ("ship", {"order": 7}, True),
+        (None, {"order": 7}, True),
+        ({"order": 7}, {"order": 7, "to": ["a"]}, True),
+        ({"order": 7}, {"order": 7}, False),
+        ({"order": 7, "to": "a" * 3000}, {"order": 7}, False),
+        ({"order": 7}, "ship", False),
+        ("ship", {}, False),
+        ({"command": "make", "cwd": "/"}, {"permissions": "network", "reason": "tests", "cwd": "/"}, False),
+    ],
+)
+def test_repeated_start_is_stored_only_if_it_completes_the_input(known, late, is_stored):
     tracker = StepTracker()
-    tracker.report(step(data={"input": "ship", "subagent": True}), 0)
+    tracker.report(step(data={"input": known}), 0)
+    repeat = step(name="other", data={"input": late})
+    assert tracker.report(repeat, 9) == ([step("1", data={"input": late})] if is_stored else [])
+    assert tracker.report(repeat, 9) == []
     assert tracker.overdue(TEN, 10) is TimeoutReason.STEP
-    late = step(name="other", data={"input": {"order": 7}})
-    assert tracker.report(late, 11) == [step("1", data={"input": {"order": 7}, "subagent": True})]
-    assert tracker.report(late, 12) == []
-    assert tracker.report(step(outcome=DONE), 13) == [step("1", outcome=StepOutcome.TIMED_OUT)]
-    assert tracker.report(step(data={"input": "too late"}), 14) == []
+    assert tracker.report(step(outcome=DONE), 11) == [step("1", outcome=StepOutcome.TIMED_OUT)]
+    assert tracker.report(step(data={"input": {"order": 7, "to": ["a"], "late": True}}), 12) == []
 
 
 def test_steps_beyond_the_limit_are_dropped():
