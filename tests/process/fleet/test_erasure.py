@@ -38,7 +38,7 @@ UNMARKED_FIELDS = {
     """,
     "It is an ID, a digest or a word from a fixed list.": """
         run_id run_ids session_id parent_run_id snapshot attachments.sha256 retry.on priority
-        require_diff publish.require_diff
+        require_diff publish.require_diff dry_run_id
     """,
 }
 SELECTIONS = ("filter", "only_if")
