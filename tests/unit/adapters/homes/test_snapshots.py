@@ -209,13 +209,19 @@ def test_conversation_that_exceeds_the_limit_alone_is_not_saved(moving):
     assert "the home was not saved" in moving.session.home.warnings[0].message
 
 
+@pytest.mark.parametrize("lost_hosts", ["a", "axy"])
+@pytest.mark.parametrize("mode", [HomeMode.LOCAL, HomeMode.ARCHIVED])
 @pytest.mark.parametrize("has_cwd", [False, True])
-def test_first_attempt_that_was_lost_starts_again_on_another_host(moving, tmp_path, has_cwd):
+def test_attempts_that_were_lost_before_any_save_start_again_on_another_host(
+    moving, tmp_path, has_cwd, mode, lost_hosts
+):
     moving.session = replace(moving.session, cwd=str(tmp_path) if has_cwd else None)
-    moving.rules = replace(moving.rules, mode=HomeMode.LOCAL)
-    moving.start("a", "touch ~/partial")
-    moving.settle(moving.place.state)
-    assert moving.run("b", "ls ~") == []
+    moving.rules = replace(moving.rules, mode=mode)
+    for host in lost_hosts:
+        moving.start(host, "touch ~/partial")
+        moving.settle(moving.place.state)
+    assert moving.run("b", "ls ~; touch ~/work") == []
+    assert moving.session.home.has_files
 
 
 def test_working_directory_that_is_never_saved_does_not_hold_the_session(moving):
