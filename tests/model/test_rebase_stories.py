@@ -23,6 +23,8 @@ ONE = f"sed -i '/^a5$/a one' a; {COMMIT}"
 THREE = f"sed -i '/^a5$/a one' a; sed -i '/^a12$/a two' a; sed -i '/^b5$/a three' b; {COMMIT}"
 NEW = "echo new > n"
 COMMIT_ELSEWHERE = "git stash -qu; sed -i s/^a18$/far/ a; git commit -qam far; git stash pop -q"
+COMMIT_AND_REMOVE = f"git commit -qm c b; {COMMIT}; sed -i /^one/d a; {COMMIT}"
+EARLY_REBASE = "git rebase -q main~2"
 
 
 class Turn(str):
@@ -62,6 +64,17 @@ STORIES = {
         [Turn(f"echo x >> b; {ONE}"), f"{COMMIT}; sed -i /^one/d a; {COMMIT}", Turn(f"echo f > f; {COMMIT}")],
         f"{REBASE}; sed -i '/^a5$/a one' a; sed -i '/^a15$/a use' a",
         "one use f",
+    ),
+    "two rebases, removed in a commit, written again": Story(
+        [Turn(f"echo x >> b; {ONE}"), COMMIT_AND_REMOVE, Turn(f"{EARLY_REBASE}; echo f > f; {COMMIT}")],
+        f"{REBASE}; sed -i '/^a5$/a one' a; sed -i '/^a15$/a use' a",
+        "one use f",
+    ),
+    "two rebases, removed in a commit, stays out": Story(
+        [Turn(f"echo x >> b; {ONE}"), COMMIT_AND_REMOVE, Turn(f"{EARLY_REBASE}; echo f > f; {COMMIT}")],
+        f"{REBASE}; {NEW}",
+        "f new",
+        "one",
     ),
     "reverted, rebased, redone": Story(
         [Turn(ONE), f"{COMMIT}; git revert --no-edit HEAD"], f"{REBASE}; sed -i '/^a5$/a one' a; {NEW}", "one new"
@@ -183,6 +196,7 @@ STORIES = {
 CHOICES = {
     "removed in a commit, written again": "--from-base",
     "removed in a commit, written again, turn 2 uncommitted": "--from-base",
+    "two rebases, removed in a commit, written again": "--from-base",
     "reverted, rebased, redone": "--from-base",
     "junk file deleted, commit": "--only-new",
     "junk line deleted, commit": "--only-new",
