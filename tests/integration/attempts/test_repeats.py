@@ -192,6 +192,9 @@ def test_result_of_an_interruption(site, cause, strategy, kind, expected):
     else:
         result = QUARANTINED if found["recovery"]["state"] == QUARANTINED else found["error"]["code"]
     assert (result, len(sent)) == (expected, 1 + (expected == TWICE))
+    if strategy == "requeue_safe" and expected == QUARANTINED:
+        call = DEPLOY if kind == "agent" else WHOLE_INPUT
+        assert (call in found["recovery"]["calls_in_doubt"], call in found["error"]["message"]) == (True, True)
     if kind == "message" and strategy in ("fail", "requeue_safe"):
         letters = [each["code"] for each in site.client.dead_letters(kind="message")]
         assert letters == ([] if expected == ONCE else ["not_repeated"])
@@ -369,11 +372,6 @@ def test_quarantine_names_the_call_everywhere_and_a_requeue_continues_the_turn(s
     site.client.requeue(run, start="continue")
     assert (site.result(run)["status"], site.agent.turns[1].request.continues) == ("completed", True)
     assert "calls_in_doubt" not in site.client.run(run)["recovery"]
-
-
-def test_quarantined_script_names_its_input(site):
-    run = interrupt(site, "kill", "script", "requeue_safe")
-    assert WHOLE_INPUT in site.result(run)["error"]["message"]
 
 
 @pytest.mark.parametrize("cause", ["kill", "drain_then_fail"])
