@@ -1,10 +1,10 @@
 // The bundled libraries are not checked.
 declare module "*.min.js";
 declare module "*.esm.js";
-declare module "*.mjs";
+declare module "*/xterm.mjs";
 declare module "*/htm.module.js";
-declare module "*/preact.module.js";
-declare module "*/hooks.module.js" {
+declare module "*/preact.mjs";
+declare module "*/hooks.mjs" {
   export function useEffect(effect: () => unknown, inputs?: unknown[]): void;
   export function useLayoutEffect(effect: () => unknown, inputs?: unknown[]): void;
   export function useMemo<Value>(compute: () => Value, inputs: unknown[]): Value;

@@ -1,7 +1,7 @@
 // Preact with `html` templates. Interpolated strings always become text nodes, never markup.
 import htm from "../vendor/htm/htm.module.js";
-import { h } from "../vendor/preact/preact.module.js";
+import { h } from "../vendor/preact/preact.mjs";
 
-export { render } from "../vendor/preact/preact.module.js";
-export * from "../vendor/preact/hooks.module.js";
+export { render } from "../vendor/preact/preact.mjs";
+export * from "../vendor/preact/hooks.mjs";
 export const html = htm.bind(h);
