@@ -59,11 +59,11 @@ _DELETE_LEASES = Statement(delete(group_leases).where(*LEASES_OF_MESSAGES))
 _UNCOUNT_MESSAGES = Statement(
     update(mailboxes).filter_by(id=bindparam("box")).values(messages=mailboxes.c.messages - bindparam("count"))
 )
-# The order keeps a planner without statistics on the index of keys.
-_SELECT_BY_KEYS = Statement(
-    select(messages.c.id, messages.c.seq, messages.c.key, messages.c.sent_at)
-    .where(messages.c.mailbox_id == bindparam("box"), is_among(messages.c.key, "keys"), messages.c.key.is_not(None))
-    .order_by(messages.c.key)
+# Before version 17, PostgreSQL would read all of a mailbox's keys for a list of keys.
+_SELECT_BY_KEY = Statement(
+    select(messages.c.id, messages.c.seq, messages.c.key, messages.c.sent_at).where(
+        messages.c.mailbox_id == bindparam("box"), messages.c.key == bindparam("name")
+    )
 )
 
 
@@ -212,7 +212,7 @@ def delete_superseded_messages(sql: Statements, mailbox_id: str, newest: dict[st
     """
     if not newest:
         return
-    keyed = sql.execute(_SELECT_BY_KEYS, box=mailbox_id, keys=sorted(newest))()
+    keyed = sql.execute_many(_SELECT_BY_KEY, [{"box": mailbox_id, "name": key} for key in newest])()
     kept = {row.key: (row.sent_at, row.id) for row in keyed if row.seq == newest[row.key]}
     visible = [row.id for row in keyed if row.seq not in (None, newest[row.key])]
     delayed = [row.id for row in keyed if row.seq is None and (row.sent_at, row.id) < kept[row.key]]
