@@ -25,7 +25,7 @@ jobs:
       matrix:
         group: [lint, main, slow, servers, agents, chaos, oldest-postgres]
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       # The sandbox tests create namespaces and mounts.
       options: --privileged --init
     steps:
@@ -33,6 +33,9 @@ jobs:
         with:
           fetch-depth: 0 # The upgrade tests take the earlier releases from the history.
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.group }}
 
@@ -41,13 +44,16 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 240
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run release
 
@@ -56,11 +62,14 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 45
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run oldest-git
 
@@ -69,11 +78,14 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: make chaos SEED=0
       - run: make chaos chaos-stores FIRST=${{ github.run_number }}0
@@ -83,11 +95,14 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: make soak SEED=${{ github.run_number }}
 
@@ -99,7 +114,7 @@ jobs:
       - uses: actions/checkout@v6
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: make mutants
 
   agent-versions:
@@ -111,25 +126,14 @@ jobs:
       matrix:
         versions: [oldest, newest]
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - run: make system-packages
       - run: make test-agents AGENTS="claude-code codex" VERSIONS=${{ matrix.versions }} ARGS="-k direct"
-
-  other-pythons:
-    runs-on: ubuntu-latest
-    timeout-minutes: 45
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.12", "3.13", "3.14", "3.15"]
-    steps:
-      - uses: actions/checkout@v6
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python }}
-      - run: make test test-slow

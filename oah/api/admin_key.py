@@ -32,7 +32,7 @@ def ensure_admin_key(store: AccessStore, clock: Clock, ids: Ids, data_dir: Path)
 def _contains_valid_key(store: AccessStore, clock: Clock, path: Path) -> bool:
     try:
         secret = path.read_text(encoding="ascii").strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return False
     try:
         api_keys.authenticate(store, clock, secret)

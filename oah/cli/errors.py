@@ -159,9 +159,9 @@ class OneLineErrors(click.Command):
         except OahError as error:
             print_error(error.message, hint=_choose_hint(error))
             return exit_code(error)
-        except (click.Abort, KeyboardInterrupt):
+        except click.Abort, KeyboardInterrupt:
             return Exit.INTERRUPTED
-        except (BrokenPipeError, OutputClosed):
+        except BrokenPipeError, OutputClosed:
             # Avoid a second error when the interpreter flushes stdout at exit.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             return Exit.DONE

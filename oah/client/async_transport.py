@@ -61,7 +61,7 @@ class _LoopPools:
 
     def __init__(self, connect: Connect) -> None:
         self._connect = connect
-        self._pools: dict[tuple[int, asyncio.AbstractEventLoop], tuple[ConnectionPool, AsyncGenerator[None, None]]] = {}
+        self._pools: dict[tuple[int, asyncio.AbstractEventLoop], tuple[ConnectionPool, AsyncGenerator[None]]] = {}
 
     def current(self) -> ConnectionPool:
         owner = (os.getpid(), asyncio.get_running_loop())
@@ -79,7 +79,7 @@ class _LoopPools:
                 self._pools.pop((process, loop), None)
 
 
-async def _close_with_loop(pool: ConnectionPool) -> AsyncGenerator[None, None]:
+async def _close_with_loop(pool: ConnectionPool) -> AsyncGenerator[None]:
     """Close a pool when its loop shuts down. asyncio has no hook for that, but it closes unfinished generators."""
     process = os.getpid()
     try:

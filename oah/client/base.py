@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Set
 from datetime import datetime, timedelta
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from urllib.parse import quote
 
 from oah.client.encoding import Ref, id_of
 from oah.client.transport import Json, Transport
 from oah.errors import NotFound
-
-T = TypeVar("T")
 
 PAGE_SIZE = 200
 
@@ -25,7 +23,7 @@ class ClientBase:
         document: Json = self._api.json(method, path, **more) or {}
         return document
 
-    def _fetch(self, document: type[T], method: str, path: str, **more: Any) -> T:
+    def _fetch[T](self, document: type[T], method: str, path: str, **more: Any) -> T:
         """Send a request whose response has the type `document`. The type is not checked at run time."""
         return cast(T, self._request(method, path, **more))
 

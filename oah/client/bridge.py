@@ -9,17 +9,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, cast
 
 from greenlet import getcurrent, greenlet
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _END = object()
 
 
-def await_(pending: Awaitable[T]) -> T:
+def await_[T](pending: Awaitable[T]) -> T:
     """Wait for an awaitable from code that runs under `run_bridged`."""
     caller = getcurrent().parent
     if caller is None:
@@ -27,7 +24,7 @@ def await_(pending: Awaitable[T]) -> T:
     return cast(T, caller.switch(pending))
 
 
-async def run_bridged(function: Callable[[], T]) -> T:
+async def run_bridged[T](function: Callable[[], T]) -> T:
     """Call a function, awaiting whatever it passes to `await_`."""
     call = greenlet(function)
     call.gr_context = getcurrent().gr_context
@@ -42,7 +39,9 @@ async def run_bridged(function: Callable[[], T]) -> T:
     return cast(T, result)
 
 
-def awaitable(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
+def awaitable[**P, T](
+    method: Callable[Concatenate[Any, P], T],
+) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
     """Turn a method of the synchronous client into an async method with the same signature and docstring."""
 
     @wraps(method)
@@ -52,13 +51,13 @@ def awaitable(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[
     return call
 
 
-def iterable(
+def iterable[**P, T](
     method: Callable[Concatenate[Any, P], Iterator[T]],
-) -> Callable[Concatenate[Any, P], AsyncGenerator[T, None]]:
+) -> Callable[Concatenate[Any, P], AsyncGenerator[T]]:
     """Derive an asynchronous generator method from one that returns an iterator."""
 
     @wraps(method)
-    async def iterate(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T, None]:
+    async def iterate(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> AsyncGenerator[T]:
         items = await run_bridged(lambda: method(self._sync, *args, **kwargs))
         try:
             while (item := await run_bridged(lambda: next(items, _END))) is not _END:

@@ -70,7 +70,7 @@ def _find_admin_key(url: str) -> Path | None:
 def _validate_url(url: str) -> str:
     try:
         parsed = httpx.URL(url)
-    except (httpx.InvalidURL, ValueError):
+    except httpx.InvalidURL, ValueError:
         parsed = httpx.URL()
     if parsed.scheme not in ("http", "https") or not parsed.host or (parsed.port or 0) > 65535:
         raise InvalidRequest(f"invalid API URL {mask_url(url)!r}", hint=f"expected a URL such as {DEFAULT_URL}")

@@ -113,7 +113,7 @@ class Terminal:
                 rejection.status_code, headers=dict(rejection.headers.raw_items()), content=bytes(rejection.body or b"")
             )
             raise error_from_response(response) from error
-        except (ImportError, InvalidProxy):
+        except ImportError, InvalidProxy:
             raise InvalidRequest(
                 "cannot attach through the configured proxy", hint="for SOCKS, install python-socks"
             ) from None

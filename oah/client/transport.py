@@ -20,7 +20,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from ssl import SSLContext
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 from uuid import UUID
 
 import httpx
@@ -54,7 +54,6 @@ from oah.errors import (
 )
 
 Json = dict[str, Any]
-T = TypeVar("T")
 
 NO_CONTENT = 204
 NEVER_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
@@ -166,7 +165,7 @@ class Transport:
         connect = partial(self._connect, transport, verify, use_proxies=not is_loopback(self.url))
         try:
             connect()  # This reads the proxy variables, and opens no socket.
-        except (ValueError, httpx.InvalidURL):
+        except ValueError, httpx.InvalidURL:
             raise InvalidRequest(
                 "HTTP_PROXY, HTTPS_PROXY, ALL_PROXY or NO_PROXY is invalid",
                 hint="a proxy URL starts with http://, https:// or socks5://",
@@ -274,7 +273,7 @@ class Transport:
                 pause = outage.plan_pause(failure, pause)
             self.sleep(pause)
 
-    def await_allowance(self, connect: Callable[[], T]) -> T:
+    def await_allowance[T](self, connect: Callable[[], T]) -> T:
         """Call `connect`, and retry if the API refuses because the workspace has too many open requests."""
         for tries in range(1, self._retries + 1):
             try:
@@ -295,7 +294,7 @@ class Transport:
         """Return the release of a server before 0.12.0, whose responses do not name it."""
         try:
             return _parse_problem(self.call("GET", "/healthz")).get("version")
-        except (RequestError, Broken):  # A proxy may pass only the routes below /v1.
+        except RequestError, Broken:  # A proxy may pass only the routes below /v1.
             return None
 
     def _require_success(self, response: httpx.Response) -> httpx.Response:

@@ -5,16 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Generic, TypeVar
 
 from oah.core.model.messaging.message import MessageState
 from oah.errors import Broken
 
-S = TypeVar("S", bound=StrEnum)
-
 
 @dataclass(frozen=True, slots=True)
-class Transition(Generic[S]):
+class Transition[S: StrEnum]:
     """A transition from `source` to `target`, triggered by the operation `by`."""
 
     by: str
@@ -23,7 +20,7 @@ class Transition(Generic[S]):
 
 
 @dataclass(frozen=True, slots=True)
-class StateMachine(Generic[S]):
+class StateMachine[S: StrEnum]:
     """A state machine's initial state and allowed transitions."""
 
     name: str
@@ -54,7 +51,7 @@ class StateMachine(Generic[S]):
         return "\n".join([*lines, *(f"    {state} --> [*]" for state in final)])
 
 
-def _build_transitions(edges: Mapping[str, Mapping[S, tuple[S, ...]]]) -> tuple[Transition[S], ...]:
+def _build_transitions[S: StrEnum](edges: Mapping[str, Mapping[S, tuple[S, ...]]]) -> tuple[Transition[S], ...]:
     return tuple(
         Transition(by, source, target)
         for by, each in edges.items()

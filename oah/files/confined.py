@@ -13,11 +13,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import PurePath
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from oah.files import operations
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +26,7 @@ class Directory(ABC):
     owner: operations.Owner
 
     @abstractmethod
-    def call(self, operation: Callable[..., T], *arguments: object) -> T:
+    def call[T](self, operation: Callable[..., T], *arguments: object) -> T:
         """Run an operation on this directory, whose root is its first argument. Raises OSError."""
 
     def file(self, name: str) -> ConfinedFile:
@@ -47,7 +45,7 @@ class Directory(ABC):
 class Tree(Directory):
     """A directory that the worker has created, and that no agent can replace. The worker reaches it itself."""
 
-    def call(self, operation: Callable[..., T], *arguments: object) -> T:
+    def call[T](self, operation: Callable[..., T], *arguments: object) -> T:
         return operation(str(self.root), *arguments)
 
 

@@ -7,12 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Generic, TypeVar
-
-ConnectionT = TypeVar("ConnectionT")
 
 
-class ClientWatchlist(Generic[ConnectionT]):
+class ClientWatchlist[ConnectionT]:
     """Sets of slow, unauthenticated and key-authenticated connections. Use only on the event loop thread."""
 
     def __init__(self) -> None:

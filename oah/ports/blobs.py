@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from oah.errors import PayloadTooLarge, RequestError
 
 MAX_BYTES = 128 * 1024 * 1024
 _KEY = re.compile(r"(?!.*(?:\A|/)\.)[A-Za-z0-9._-]+(?:/[A-Za-z0-9._-]+)*\Z")
-T = TypeVar("T")
 
 
 class Blobs(Protocol):
@@ -53,7 +52,7 @@ class Blobs(Protocol):
     def delete(self, key: str) -> bool:
         """Delete a blob and return whether it existed. Idempotent."""
 
-    def map_requests(self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
+    def map_requests[T](self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
         """Work like `map` for a function that calls this store, but overlap the calls if that is faster."""
 
 

@@ -39,7 +39,7 @@ class ExecRecords:
         """Return a session's environment, which is clean unless another was stored."""
         try:
             stored = json.loads((self._directory / session_id).read_text(encoding="ascii"))
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return EnvironmentChoice()
         return EnvironmentChoice(
             mode=stored["mode"],

@@ -9,15 +9,11 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
 
 from oah.errors import Broken
 
-ItemT = TypeVar("ItemT")
-ResultT = TypeVar("ResultT")
 
-
-class _PendingCall(Generic[ItemT, ResultT]):
+class _PendingCall[ItemT, ResultT]:
     """One caller's items and their results or error."""
 
     __slots__ = ("answers", "failure", "members", "turn")
@@ -33,7 +29,7 @@ class _PendingCall(Generic[ItemT, ResultT]):
         return self.answers is not None or self.failure is not None
 
 
-class GroupCommit(Generic[ItemT, ResultT]):
+class GroupCommit[ItemT, ResultT]:
     """Thread-safe batcher that combines concurrent calls into one transaction.
 
     `commit` must return one result per item, in order. Batches are limited in size, but one caller's items are never

@@ -31,7 +31,7 @@ def read_published_settings(data_dir: Path) -> dict[str, Any]:
         with (data_dir / _FILENAME).open(encoding="utf-8") as file:
             if not locks.try_lock(file, shared=True):
                 return dict(json.load(file))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     return {}
 

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, ParamSpec
-
-P = ParamSpec("P")
 
 
-class Signal(Generic[P]):
+class Signal[**P]:
     """A function that calls its receivers in order, in the caller's thread. Connect them before any thread starts."""
 
     def __init__(self) -> None:

@@ -11,7 +11,7 @@ import os
 import re
 from enum import Enum
 from pathlib import Path
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 from pydantic import BaseModel, SecretStr
@@ -42,7 +42,7 @@ def coerce(name: str, annotation: Any, value: Any) -> Any:
 
 def base_type(annotation: Any) -> Any:
     """Return a type without its `| None` and `Annotated` wrappers."""
-    if get_origin(annotation) in (Union, UnionType, Annotated):
+    if get_origin(annotation) in (Union, Annotated):
         return base_type(get_args(annotation)[0])
     return annotation
 

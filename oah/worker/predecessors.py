@@ -72,7 +72,7 @@ class Predecessors:
     def _read_silence(self, rows: Sequence[OwnerRow]) -> timedelta:
         try:
             leases = self.broker.get_leases(self.epochs.current(), [row.session_id for row in rows])
-        except (LeaseError, Unavailable):  # No worker can renew its leases then, so only the liveness marks count.
+        except LeaseError, Unavailable:  # No worker can renew its leases then, so only the liveness marks count.
             leases = []
         tokens = {row.token for row in rows}
         lives = [each.life for each in leases if each.token in tokens and each.life is not None]

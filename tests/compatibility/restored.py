@@ -18,8 +18,7 @@ from tests.support.plugins.warm import warm
 def unpack(archive_name: str, directory: Path) -> dict[str, Any]:
     """Extract an archive such as `0.2.0/sqlite` and return its manifest."""
     with tarfile.open(RELEASES / f"{archive_name}.tar.gz") as archive:
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # Filters are new in Python 3.11.4.
-        archive.extractall(directory)
+        archive.extractall(directory, filter="tar")
     stored_turns.install_profile(directory)
     stored_watch.install_profile(directory)
     return json.loads((directory / "manifest.json").read_text())

@@ -284,5 +284,5 @@ def _drain(world: World) -> None:
 def _try(act: Callable[[], Any]) -> None:
     try:
         act()
-    except (Unavailable, LeaseError):
+    except Unavailable, LeaseError:
         pass

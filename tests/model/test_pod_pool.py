@@ -33,9 +33,9 @@ class Session:
     is_too_large: bool = False
     is_closed: bool = False
     released_at: int | None = None
-    pod: "Pod | None" = None
+    pod: Pod | None = None
     """The pod that has its active run."""
-    last_pod: "Pod | None" = None
+    last_pod: Pod | None = None
 
 
 @dataclass(eq=False)

@@ -30,10 +30,7 @@ build() {
   buildah push --quiet "$1" "docker-archive:$lab/images/$1.tar:images.example.com/$1:test"
 }
 
-if ! buildah inspect node:local-slim >/dev/null 2>&1; then
-  rm -rf --one-file-system "$work/python" "$work/node"
-  source tests/system/base_images.sh
-fi
+source tests/system/base_images.sh
 build oah --file deploy/docker/Dockerfile --target base .
 build oah-agents --file deploy/docker/Dockerfile --target agents .
 for target in pause stores oah-java; do
@@ -43,4 +40,5 @@ done
 previous=$("$python" -c 'from tests.compatibility.versions import *; print(COMMITS[PREVIOUS])')
 mkdir -p "$work/$previous"
 git archive "$previous" | tar --extract --directory "$work/$previous"
+import_python_base "$work/$previous/deploy/docker/Dockerfile"
 build oah-previous --file "$work/$previous/deploy/docker/Dockerfile" --target base "$work/$previous"

@@ -26,7 +26,7 @@ def find_pod(node, labels):
         request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
         with urllib.request.urlopen(request, context=ssl.create_default_context(cafile="tls.crt")) as response:
             return json.load(response)["subsets"][0]["addresses"][0]["ip"]
-    except (OSError, LookupError, ValueError):
+    except OSError, LookupError, ValueError:
         return None
 
 

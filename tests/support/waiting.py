@@ -3,14 +3,14 @@
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
-T = TypeVar("T")
 PATIENCE = 3
 """Timeout multiplier for loaded machines. It does not slow passing tests. Speed is measured in `benchmarks/`."""
 
 
-def eventually(probe: Callable[[], T], *, within: float = 10.0, every: float | None = None, description: str = "") -> T:
+def eventually[T](
+    probe: Callable[[], T], *, within: float = 10.0, every: float | None = None, description: str = ""
+) -> T:
     """Poll `probe` and return its first truthy result.
 
     Raise AssertionError after `PATIENCE * within` seconds. An AssertionError from the probe is retried and reported on

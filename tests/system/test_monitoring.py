@@ -149,8 +149,8 @@ def test_alerts_and_dashboards_follow_a_real_deployment(start_fleet, short_tmp: 
 
     with run_prometheus(tmp_path, targets) as prometheus:
         wait_for(lambda: prometheus.values("sum(up)") == [len(targets)])
-        for gauge in ("oah_streams_open", "oah_mail_readers", "oah_gateway_subscriptions"):
-            wait_for(lambda gauge=gauge: prometheus.values(gauge) == [0])
+        for name in ("oah_streams_open", "oah_mail_readers", "oah_gateway_subscriptions"):
+            wait_for(lambda name=name: prometheus.values(name) == [0])
 
         for count in (1, 2):  # A rate needs two different samples.
             run_healthy_workload(fleet)

@@ -1,4 +1,4 @@
-"""Install the built wheel outside the checkout, at both ends of the supported range, and run the demo."""
+"""Install the built wheel outside the checkout, with the oldest allowed dependencies, and run the demo."""
 
 import os
 import subprocess
@@ -10,13 +10,12 @@ import pytest
 
 from tests.support.servers.conda import conda_bin
 
-pytestmark = pytest.mark.timeout(2400)  # Compiling the packages without wheels is slow beside other tests.
+pytestmark = pytest.mark.timeout(900)
 
 ROOT = Path(__file__).parents[2]
 METADATA = tomllib.loads((ROOT / "pyproject.toml").read_text())
 PROJECT = METADATA["project"]
 EXTRAS = {name: group for name, group in PROJECT["optional-dependencies"].items() if name != "dev"}
-NEWEST_PYTHON = [each.split()[-1] for each in PROJECT["classifiers"] if "Python :: 3." in each][-1]
 
 # The demo does not load every adapter, and some libraries fail only when they are called.
 SMOKE_TEST = """
@@ -35,7 +34,6 @@ assert open_broker("memory://", server=server).mint("first", seen=None)
 
 def run(directory, *command):
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-    environment["CFLAGS"] = "-O0"  # shortens the build of packages that have no wheel for the newest Python
     result = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout[-3000:] + result.stderr[-3000:]
 
@@ -54,19 +52,14 @@ def wheel(tmp_path_factory):
     return next(directory.glob("*.whl"))
 
 
-def install_and_run_demo(directory, wheel, python, constraints):
-    uv, environment = conda_bin("uv") / "uv", directory / "venv"
-    run(directory, uv, "venv", "-p", python, environment)
-    run(directory, uv, "pip", "install", "-p", environment, "-c", constraints, f"{wheel}[{','.join(EXTRAS)}]")
-    run(directory, environment / "bin/python", "-c", SMOKE_TEST)
-    run(directory, environment / "bin/python", "-m", "oah.cli.demo", "--data-dir", "d")
-    assert "Traceback" not in (directory / "d/fleet.log").read_text()
-
-
 def test_demo_runs_with_the_lowest_declared_versions(wheel, tmp_path):
     requirements = [*PROJECT["dependencies"], *(each for group in EXTRAS.values() for each in group)]
-    install_and_run_demo(tmp_path, wheel, sys.executable, pin_to_lower_bounds(requirements, tmp_path / "lowest.txt"))
-
-
-def test_demo_runs_on_the_newest_python(wheel, tmp_path):
-    install_and_run_demo(tmp_path, wheel, conda_bin(f"python={NEWEST_PYTHON}") / "python", ROOT / "constraints.txt")
+    lowest = pin_to_lower_bounds(requirements, tmp_path / "lowest.txt")
+    uv, environment = conda_bin("uv") / "uv", tmp_path / "venv"
+    run(tmp_path, uv, "venv", "-p", sys.executable, environment)
+    # nkeys is pure Python. Every other package must install without a compiler.
+    wheels = ("--only-binary", ":all:", "--no-binary", "nkeys")
+    run(tmp_path, uv, "pip", "install", "-p", environment, *wheels, "-c", lowest, f"{wheel}[{','.join(EXTRAS)}]")
+    run(tmp_path, environment / "bin/python", "-c", SMOKE_TEST)
+    run(tmp_path, environment / "bin/python", "-m", "oah.cli.demo", "--data-dir", "d")
+    assert "Traceback" not in (tmp_path / "d/fleet.log").read_text()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from oah.adapters.agents.drivers.base import DriverContext
 from oah.adapters.agents.drivers.command import CommandAgent
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from oah.adapters.agents.drivers.screen import ScreenAgent
     from oah.adapters.agents.protocol.agent import ProtocolAgent
 
-PtyDriver: TypeAlias = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | ProtocolAgent"
+type PtyDriver = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | ProtocolAgent"
 
 
 def preload_drivers(profiles: Iterable[Profile], search_path: str | None = None) -> None:

@@ -148,7 +148,7 @@ def _load_cache(memory: Path | None) -> dict[str, str]:
         return {}
     try:
         found = json.loads(memory.read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return {str(key): str(value) for key, value in found.items()} if isinstance(found, dict) else {}
 

@@ -12,13 +12,10 @@ import os
 import stat
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 from oah.errors import Unavailable
 from oah.files.atomic import write_atomic
 from oah.ports.blobs import MAX_BYTES, check_key, check_size
-
-T = TypeVar("T")
 
 
 class DirectoryBlobs:
@@ -98,7 +95,7 @@ class DirectoryBlobs:
                 path.parent.rmdir()
         return True
 
-    def map_requests(self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
+    def map_requests[T](self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
         """Make one call after another, because starting a thread costs more than a call."""
         return map(request, names)
 

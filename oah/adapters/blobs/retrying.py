@@ -8,7 +8,6 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from datetime import timedelta
-from typing import TypeVar
 
 from oah.errors import Unavailable
 from oah.ports.blobs import Blobs
@@ -16,7 +15,6 @@ from oah.ports.clock import Clock
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 _RETRY_SECONDS = 1.0
 _DOWNLOAD_ATTEMPTS = 4
 _CACHED_SIZES = 4096
@@ -88,10 +86,10 @@ class RetryingBlobs:
         self._take_size(key)
         return self._blobs.delete(key)
 
-    def map_requests(self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
+    def map_requests[T](self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
         return self._blobs.map_requests(request, names)
 
-    def _retry(self, operation: Callable[[], T], *, retry_operation: Callable[[], T] | None = None) -> T:
+    def _retry[T](self, operation: Callable[[], T], *, retry_operation: Callable[[], T] | None = None) -> T:
         deadline = math.inf
         while True:
             try:
@@ -156,11 +154,11 @@ class StartingBlobs(RetryingBlobs):
     def get(self, key: str, *, limit: int | None = None) -> bytes | None:
         return self._try(lambda: self._blobs.get(key, limit=limit), None, lambda tries: tries < _DOWNLOAD_ATTEMPTS)
 
-    def _retry(self, operation: Callable[[], T], *, retry_operation: Callable[[], T] | None = None) -> T:
+    def _retry[T](self, operation: Callable[[], T], *, retry_operation: Callable[[], T] | None = None) -> T:
         deadline = self._clock.monotonic() + self._wait
         return self._try(operation, retry_operation, lambda _: self._clock.monotonic() < deadline)
 
-    def _try(
+    def _try[T](
         self, operation: Callable[[], T], retry_operation: Callable[[], T] | None, may_retry: Callable[[int], bool]
     ) -> T:
         tries = 0

@@ -22,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import pairwise
-from typing import Any, TypeVar
+from typing import Any
 
 import boto3
 from botocore.config import Config
@@ -33,7 +33,6 @@ from botocore.utils import determine_content_length
 from oah.errors import Unavailable
 from oah.ports.blobs import MAX_BYTES, check_key, check_size, read_up_to
 
-T = TypeVar("T")
 SEGMENT_BYTES = 512 * 1024
 _THREADS = 16
 _CACHED_TAILS = 64
@@ -153,7 +152,7 @@ class S3Blobs:
                 if key and "/." not in f"/{key}" and not key.endswith("/"):
                     yield key, size
 
-    def map_requests(self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
+    def map_requests[T](self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
         """Overlap the calls, because each waits for at least one round trip."""
         waiting = list(names)
         with ThreadPoolExecutor(_THREADS, "blobs") as pool:

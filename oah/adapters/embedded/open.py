@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import importlib.util
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from oah.adapters.embedded.private import PrivateServer, start_private, start_temporary
+from oah.adapters.embedded.private import PrivateServer, start_private
 
 if TYPE_CHECKING:
     from oah.adapters.embedded.memory import MemoryServer
@@ -19,8 +18,6 @@ def open_server(url: str, *, data_dir: Path, binary: str | None = None) -> Memor
     per process. Raises InvalidRequest if there is no server binary, or Unavailable.
     """
     match url.partition("://")[0]:
-        case "memory" if importlib.util.find_spec("lupa") is None:  # fakeredis cannot run the Lua scripts without it.
-            return start_temporary(data_dir, binary=binary)
         case "memory":
             # Imported lazily, because fakeredis takes longer to load than the rest of a worker.
             from oah.adapters.embedded.memory import start_memory  # noqa: PLC0415

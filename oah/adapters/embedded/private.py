@@ -13,7 +13,6 @@ import shutil
 import socket
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 import weakref
@@ -51,7 +50,7 @@ class PrivateConnection(UnixDomainSocketConnection):
         base: Any = super()
         try:
             return base._connect()
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             try:
                 self._revive()
             except (InvalidRequest, Unavailable) as error:
@@ -65,11 +64,9 @@ class PrivateServer:
     in_process = False
     connection_class: type[Any] | None = PrivateConnection
 
-    def __init__(
-        self, directory: Path, *, binary: str, idle: timedelta = IDLE_TIMEOUT, socket_file: Path | None = None
-    ) -> None:
+    def __init__(self, directory: Path, *, binary: str, idle: timedelta = IDLE_TIMEOUT) -> None:
         self.directory = directory
-        self.socket = socket_file or socket_path(directory)
+        self.socket = socket_path(directory)
         self.address = f"embedded://{self.socket}"
         self.settings: Mapping[str, Any] = {"path": str(self.socket), "revive": self.ensure_running}
         self._binary = binary
@@ -155,35 +152,6 @@ def start_private(data_dir: Path, *, binary: str | None = None, idle: timedelta 
     server = PrivateServer(directory, binary=binary or find_binary(), idle=idle)
     server.ensure_running()
     return server
-
-
-def start_temporary(data_dir: Path, *, binary: str | None = None) -> PrivateServer:
-    """Start an empty server for this process alone. It stands in for `memory://` on a Python that lacks `lupa`.
-
-    The server and its files are removed when the returned object is freed, or when the process exits.
-    Raises InvalidRequest if there is no server binary, or Unavailable if the server does not start.
-    """
-    try:
-        binary = binary or find_binary()
-    except InvalidRequest as error:
-        raise InvalidRequest(
-            "memory:// needs the Python package lupa, or else a Redis or Valkey server, but none is installed",
-            hint="run `pip install lupa`, which may need a C compiler, or install valkey or redis-server",
-        ) from error
-    parent = data_dir.absolute() / "redis"
-    parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    directory = Path(tempfile.mkdtemp(prefix="", dir=parent))
-    # The sandbox hides the directory of the shared server's socket, and this name is no longer than that socket's.
-    socket_file = socket_path(parent).with_name(f"{directory.name}.s")
-    server = PrivateServer(directory, binary=binary, socket_file=socket_file)
-    weakref.finalize(server, _discard, server.directory, socket_file)
-    server.ensure_running()
-    return server
-
-
-def _discard(directory: Path, socket_file: Path) -> None:
-    supervisor.shutdown_server(str(socket_file))
-    shutil.rmtree(directory, ignore_errors=True)
 
 
 def leave(data_dir: Path) -> None:

@@ -45,7 +45,7 @@ class Connections:
         try:
             with self._find(url).stream(method, url, content=content, headers={**authorization, **headers}) as response:
                 yield response
-        except (httpx.LocalProtocolError, httpx.InvalidURL, ValueError):  # The error's text could reveal the token.
+        except httpx.LocalProtocolError, httpx.InvalidURL, ValueError:  # The error's text could reveal the token.
             message = f"cannot request {url}: the URL, the proxy's URL or the token is malformed"
             raise AgentError(message, code="pull_request_failed") from None
         except (httpx.HTTPError, OSError) as error:

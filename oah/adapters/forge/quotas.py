@@ -65,6 +65,6 @@ def _read_quota(headers: Mapping[str, str]) -> Quota | None:
         try:
             limit, remaining, reset = (int(headers[prefix + name]) for name in ("limit", "remaining", "reset"))
             return Quota(headers.get(f"{prefix}resource", "core"), limit, remaining, datetime.fromtimestamp(reset, UTC))
-        except (KeyError, ValueError, OverflowError, OSError):
+        except KeyError, ValueError, OverflowError, OSError:
             continue
     return None

@@ -327,7 +327,7 @@ class GitExchange:
             with self._locate_copy(child).open() as file:
                 header, _, patch = file.read(MAX_BYTES).partition(b"\n")
             return dict(json.loads(header)), patch
-        except (FileNotFoundError, TypeError, ValueError):
+        except FileNotFoundError, TypeError, ValueError:
             return {}, b""
 
 

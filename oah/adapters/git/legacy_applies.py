@@ -88,7 +88,7 @@ def decode_lead_record(child: Child, record: Mapping[str, Any], patch: bytes) ->
     try:
         before = read_entries(record.get("before", {}))
         conflicts, withheld = ([*map(str, record.get(key, ()))] for key in ("conflicts", "withheld"))
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         return []
     base = find_base(child)
     applied = b"".join(each.text for each in split_patch(patch) if each.path not in withheld)

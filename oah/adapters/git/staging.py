@@ -7,7 +7,6 @@ import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from oah.adapters.git.diffs import GitBaseline, GitChanges
 from oah.core.model.runs.run import Run
@@ -15,8 +14,6 @@ from oah.core.model.sessions.session import Session
 from oah.errors import OahError
 from oah.ports.blobs import Blobs
 from oah.ports.homes import PreparedHome
-
-T = TypeVar("T")
 
 
 class Staging(GitBaseline):
@@ -88,7 +85,7 @@ class Staging(GitBaseline):
         """Run a shell function that prints NUL-terminated paths, and return those paths."""
         return os.fsdecode(self.call(*words, tolerate=tolerate)).split("\0")[:-1]
 
-    def operate(self, operation: Callable[..., T], *arguments: object) -> T:
+    def operate[T](self, operation: Callable[..., T], *arguments: object) -> T:
         """See `Shell`."""
         return self._journal.call(operation, *arguments)
 

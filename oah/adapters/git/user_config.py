@@ -76,7 +76,7 @@ def _list_settings(source: tuple[str, ...], conditions: tuple[str, ...]) -> Iter
     env = copy_environment() | {"GIT_DIR": os.devnull}
     try:
         output = subprocess.run(command, cwd="/", env=env, capture_output=True, timeout=30, check=False).stdout
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return
     fields = os.fsdecode(output).split("\0")
     for origin, entry in zip(fields[::2], fields[1::2], strict=False):

@@ -80,7 +80,7 @@ class GitWorktrees:
             found = json.loads(_metadata_path(at).read_text(encoding="utf-8"))
             made, offline = bool(found["made"]), bool(found.get("offline"))
             return WorktreeMetadata(str(found["repo"]), str(found["branch"]), made, found.get("base"), offline)
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return None
 
     def state_directory(self, at: Path) -> Path:

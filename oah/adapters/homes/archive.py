@@ -40,7 +40,7 @@ def _extract(tar: tarfile.TarFile, root: Path) -> None:
     """Extract into an empty directory.
 
     Links are created last, so nothing is written through one. The standard extraction filters are not used because
-    they drop the absolute links of virtual environments and are missing before Python 3.11.4.
+    they drop the absolute links of virtual environments.
     """
     links: dict[Path, str] = {}
     for member in tar:

@@ -105,7 +105,7 @@ class Checkpoints:
         if marker:
             try:
                 trees[BASELINE] = self._save(BASELINE, self._baseline / "git", previous.get(BASELINE), generation)
-            except (TreeTooLarge, OSError):  # The turn matters more than the start of its diff.
+            except TreeTooLarge, OSError:  # The turn matters more than the start of its diff.
                 marker = ""
         return trees, marker
 

@@ -374,7 +374,7 @@ class BlobSetupCache:
             packs = SharedBaseStore.create(self.host.blobs, subject, _BASE_LIFETIME)
         try:
             snapshot = Snapshot({name: writer.save(packs) for name, writer in writers.items()}, "", None)
-        except (OSError, TreeTooLarge):
+        except OSError, TreeTooLarge:
             packs.discard_all()
             raise
         store.write(policy.RECORD, json.dumps({**record, "snapshot": snapshot.encode().decode()}).encode())

@@ -114,5 +114,5 @@ def _is_unlocked_directory(path: Path) -> bool:
     try:
         with locks.locked_directory(path, wait=False):
             return True
-    except (BlockingIOError, FileNotFoundError, NotADirectoryError):
+    except BlockingIOError, FileNotFoundError, NotADirectoryError:
         return False

@@ -98,7 +98,7 @@ def _read_excerpt(response: httpcore.Response, size: int) -> str:
             read += len(part)
             if read >= size:
                 break
-    except (httpcore.NetworkError, httpcore.ProtocolError, httpcore.TimeoutException):
+    except httpcore.NetworkError, httpcore.ProtocolError, httpcore.TimeoutException:
         pass
     return b"".join(parts)[:size].decode("utf-8", "replace").replace("\0", "\ufffd")
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.request import getproxies
 
 import httpx2
@@ -32,7 +32,6 @@ from oah.core.parsing.retry_after import parse_retry_after
 from oah.errors import InvalidRequest, OahError, Unavailable
 
 Document = dict[str, Any]
-T = TypeVar("T")
 
 PAGE_SIZE = 100
 PLURALS = {"Deployment": "deployments", "StatefulSet": "statefulsets"}
@@ -203,7 +202,7 @@ class KubernetesClient:
         response = self._call("SelfSubjectAccessReview", lambda: _to_document(self._client.create(review)))
         return bool((response.get("status") or {}).get("allowed"))
 
-    def _call(self, action: str, call: Callable[[], T]) -> T:
+    def _call[T](self, action: str, call: Callable[[], T]) -> T:
         """Make a request and translate its errors. Fail immediately while a `Retry-After` period is in effect."""
         held = self._backoff_until - self._monotonic()
         if held > 0:
@@ -325,6 +324,6 @@ def _translate_error(action: str, response: httpx2.Response, retry_after: timede
 def _message(response: httpx2.Response) -> str:
     try:
         text = response.json().get("message")
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         text = None
     return str(text or response.reason_phrase)[:300]

@@ -61,7 +61,7 @@ def scaling_permissions(wanted: Iterable[WorkloadSelector]) -> Iterator[RbacPerm
 def _get_lease_holder(cluster: KubernetesClient, lease: str) -> str | None:
     try:
         spec = cluster.get_lease(lease).get("spec") or {}
-    except (KubernetesNotFound, KubernetesRejected):
+    except KubernetesNotFound, KubernetesRejected:
         return None
     return spec.get("holderIdentity") or None
 

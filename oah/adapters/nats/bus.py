@@ -15,7 +15,7 @@ from collections.abc import Coroutine, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 import nats.errors
 from nats.aio.client import Client
@@ -28,7 +28,6 @@ from oah.errors import Forbidden, PayloadTooLarge, Unavailable
 from oah.ports.bus import DEFAULT_STREAM_LIMITS, MAX_READ_ENTRIES, StreamEntry, StreamLimits, StreamState
 
 log = logging.getLogger(__name__)
-ResultT = TypeVar("ResultT")
 
 PREFIX = "oah-bus"
 TIMEOUT_SECONDS = 5
@@ -106,7 +105,7 @@ class NatsBusTransport:
         self._thread.join()
         self._loop.close()
 
-    def _call(self, coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
+    def _call[ResultT](self, coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
         try:
             return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
         except nats.errors.MaxPayloadError as error:

@@ -66,7 +66,7 @@ class PoolStateFile:
         """Return the PIDs of supervised workers by name, including workers that are stopping."""
         try:
             return {str(name): int(pid) for name, pid in self._read_json("running.json").items()}
-        except (Unavailable, AttributeError, TypeError, ValueError):
+        except Unavailable, AttributeError, TypeError, ValueError:
             return {}
 
     # Used by the controller

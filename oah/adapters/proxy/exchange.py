@@ -166,7 +166,7 @@ class Exchange:
         keys = self._build_filter(route, response, (key for key in route.keys.values() if not is_ordinary_text(key)))
         try:
             await self._relay(response, body, keys)
-        except (asyncio.CancelledError, ConnectionError):  # A program may leave as soon as it has the last event.
+        except asyncio.CancelledError, ConnectionError:  # A program may leave as soon as it has the last event.
             await self._record_end(route, response, body)
             raise
         await self._record_end(route, response, body)

@@ -52,7 +52,7 @@ class EventScanner:
 def _parse_object(data: bytes) -> dict[str, Any]:
     try:
         document = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return document if isinstance(document, dict) else {}
 

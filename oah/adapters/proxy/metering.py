@@ -99,7 +99,7 @@ class UsageReader:
         """
         try:
             usage = sum_usage([self._measure_part(counts) for counts in self._list_parts()])
-        except (ValueError, TypeError, ArithmeticError):
+        except ValueError, TypeError, ArithmeticError:
             return UNKNOWN_USAGE
         is_fixed = self._prices.has_fixed_price((self._requested_model, self._served_model))
         stated = None if is_fixed else self._find_stated_cost()

@@ -63,7 +63,7 @@ class PriceList:
                 cache_write_1h_tokens=call.cache_write_1h_tokens,
             )
             return self.find_cost(usage, (call.requested_model, call.served_model), call.price_options)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             return None
 
     def is_listed(self, model: str) -> bool:

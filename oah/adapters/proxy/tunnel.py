@@ -139,7 +139,7 @@ async def _open_tunnel(agent: AgentConnection, upstream: _Streams, authority: st
         writer.write(h11.Connection(h11.CLIENT).send(h11.Request(method="CONNECT", target=authority, headers=headers)))
         try:
             answer = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), _CONNECT_SECONDS)
-        except (EOFError, asyncio.LimitOverrunError):
+        except EOFError, asyncio.LimitOverrunError:
             answer = b""
         if (status := answer[9:12].decode(errors="replace")) != "200":
             raise ConnectionError(f"the worker's proxy answered {status or 'nothing'}")

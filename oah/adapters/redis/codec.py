@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
-from typing import TypeVar
 
 from oah.core.model.dispatch.group import Group, GroupKind
 from oah.core.model.ids import WorkerId
 from oah.core.model.sessions.session import Placement
 from oah.ports.broker.protocol import FreeResult, PlacementResult
-
-T = TypeVar("T")
 
 CHUNK_SIZE = 256
 """Maximum items per script call, so that a call blocks the server for a few milliseconds at most."""
@@ -37,7 +34,7 @@ def maybe_from_ms(text: str) -> timedelta | None:
     return None if text in ("-1", "") else from_ms(text)
 
 
-def chunks(items: Sequence[T]) -> Iterator[Sequence[T]]:
+def chunks[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     """Yield slices of at most `CHUNK_SIZE` items."""
     for start in range(0, len(items), CHUNK_SIZE):
         yield items[start : start + CHUNK_SIZE]

@@ -63,5 +63,5 @@ def _decode_peers(words: Sequence[str]) -> Iterator[PeerOffer]:
                 takes_resumed=data.get("takes_resumed") is True,  # Workers of 0.11.0 do not say.
             )
             yield PeerOffer(offer, int(expires_ms))
-        except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
+        except ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError:
             continue

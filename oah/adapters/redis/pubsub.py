@@ -84,6 +84,6 @@ class PubSubChannel:
         if self._subscriber is not None:
             try:
                 self._subscriber.close()
-            except (foreign.RedisError, OSError):
+            except foreign.RedisError, OSError:
                 pass  # the subscriber is discarded anyway
             self._subscriber = None

@@ -133,7 +133,7 @@ class RedisRegistry:
                 continue
             try:
                 yield _decode(json.loads(text), seen_ms=int(seen or 0))
-            except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+            except ValueError, KeyError, TypeError, AttributeError, RecursionError:
                 self._connection.save_poison(
                     self._connection.keys.name(keys.WORKER, worker), text.encode("utf-8", "surrogateescape")
                 )

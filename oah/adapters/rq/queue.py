@@ -74,7 +74,7 @@ class RqJobQueue:
         """Return whether a task is queued or scheduled, or False if Redis is unavailable."""
         try:
             return bool(self.queue.connection.exists(self.queue.key, self.queue.scheduled_job_registry.key))
-        except (RedisError, OSError):
+        except RedisError, OSError:
             return False
 
     def _enqueue(self, task: str, subject: str, delay: timedelta) -> None:

@@ -18,7 +18,7 @@ def main(cpu_seconds: int, memory_bytes: int) -> None:
     try:
         schema, text = json.loads(sys.stdin.buffer.read())
         json.dump(evaluate(schema, text), sys.stdout)
-    except (MemoryError, RecursionError):
+    except MemoryError, RecursionError:
         os.abort()
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import secrets
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from sqlalchemy import Connection, delete, func, insert, select
 
@@ -14,7 +13,6 @@ from oah.adapters.sql.schema.blobs import blob_chunks
 from oah.errors import OahError, RequestError, Unavailable
 from oah.ports.blobs import MAX_BYTES, check_key, check_size, read_up_to
 
-T = TypeVar("T")
 CHUNK_BYTES = 1024 * 1024
 _READ_BYTES = 4 * CHUNK_BYTES
 _KEYS_PER_QUERY = 1000
@@ -98,7 +96,7 @@ class SqlBlobs:
                 return
             after = page[-1][0]
 
-    def map_requests(self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
+    def map_requests[T](self, request: Callable[[str], T], names: Iterable[str]) -> Iterable[T]:
         """Make one call after another, because more would take the connections that dispatch needs."""
         return map(request, names)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import fields
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import Connection, Table, Text, delete, literal, select, union_all, update
 
@@ -20,8 +20,6 @@ from oah.adapters.sql.schema.runs import workspaces
 from oah.core.model.ids import WorkspaceId
 from oah.errors import NotFound
 from oah.ports.store.access.secrets import EncryptedSecret, SecretSummary
-
-_Record = TypeVar("_Record", EncryptedSecret, SecretSummary)
 
 
 class SecretRepository(Repository):
@@ -76,7 +74,9 @@ def _lock_secret(connection: Connection, workspace_id: WorkspaceId, name: str) -
     return next(iter(_read(connection, SecretSummary, workspace_id=workspace_id, name=name)), None)
 
 
-def _read(connection: Connection, record: type[_Record], **key: str) -> list[_Record]:
+def _read[Record: (EncryptedSecret, SecretSummary)](
+    connection: Connection, record: type[Record], **key: str
+) -> list[Record]:
     """Read the matching secrets from the tables of plain and of bound secrets.
 
     One statement reads both tables, so a secret that is moving between them is seen exactly once.

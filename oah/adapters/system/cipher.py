@@ -54,7 +54,7 @@ class AesCipher:
         nonce, ciphertext = secret.ciphertext[:_NONCE_BYTES], secret.ciphertext[_NONCE_BYTES:]
         try:
             return AESGCM(keys[secret.key_id]).decrypt(nonce, ciphertext, identity.encode()).decode()
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             message = f"the stored value of the secret {identity} is damaged"
             raise Conflict(message, code="secret_damaged", hint="delete the secret and set it again") from None
 

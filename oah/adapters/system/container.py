@@ -124,7 +124,7 @@ def _read_disk(directory: Path) -> Supply | None:
 def _read_number(path: Path, default: int) -> int:
     try:
         return int(path.read_text())
-    except (OSError, ValueError):  # the other cgroup version, or "max"
+    except OSError, ValueError:  # the other cgroup version, or "max"
         return default
 
 

@@ -43,5 +43,5 @@ def read_creation_time(identifier: str) -> datetime | None:
     """Return the time at which an ID was generated, or None if it has another form."""
     try:
         return ULID.from_str(identifier.partition("_")[2].upper()).datetime
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

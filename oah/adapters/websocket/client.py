@@ -30,7 +30,7 @@ class WebSocketClientConnection:
         while True:
             try:
                 frame = decoded(await self._connection.recv())
-            except (ConnectionClosed, OSError):
+            except ConnectionClosed, OSError:
                 return None
             if frame is not None:
                 return frame
@@ -110,7 +110,7 @@ def _translate_handshake_error(error: InvalidStatus) -> OahError:
     try:
         problem = json.loads(error.response.body or b"{}")
         code, message = str(problem["code"]), str(problem["title"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return _unreachable_error()
     if status == 404:
         return NotFound(message, code=code)

@@ -319,7 +319,7 @@ class TerminalViewer:
             except Conflict as error:
                 await self._refuse("writer_present", error.message)
                 raise _ViewerClosed(WRITER_PRESENT, error.message) from error
-            except (NotFound, Unavailable):
+            except NotFound, Unavailable:
                 pass
             await asyncio.sleep(0.5)
 

@@ -1,12 +1,9 @@
-"""Convert the types in `oah.core.documents` to JSON Schema.
-
-pydantic cannot do this for us: before Python 3.12 it rejects the standard library's `TypedDict`.
-"""
+"""Convert the types in `oah.core.documents` to JSON Schema."""
 
 from __future__ import annotations
 
 import inspect
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Annotated, Any, Literal, NotRequired, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from oah.core import documents
@@ -36,7 +33,7 @@ def schema_of(annotation: Any) -> Schema:
         return {"$ref": REFERENCE.format(model=annotation.__name__)}
     if origin is Annotated:
         return {**schema_of(arguments[0]), "description": arguments[1]}
-    if origin in (Union, UnionType):
+    if origin is Union:
         return {"anyOf": [schema_of(option) for option in arguments]}
     if origin is Literal:
         return {"type": "string", "enum": list(arguments)}

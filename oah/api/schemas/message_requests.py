@@ -101,7 +101,7 @@ def to_timedelta(value: float | None, field_name: str) -> timedelta | None:
         return None
     try:
         return timedelta(seconds=value)
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         raise InvalidRequest(f"{field_name} is out of range") from None
 
 
@@ -135,7 +135,7 @@ def _decode_payload(body: MessageBody) -> bytes:
             raise InvalidRequest("payload contains a lone surrogate", hint="payload_base64 takes any bytes") from None
     try:
         return base64.b64decode(body.payload_base64 or "", validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise InvalidRequest("payload_base64 is not valid base64") from None
 
 

@@ -61,5 +61,5 @@ def parse_structured_output(run: Run) -> Any:
         return None
     try:
         return json.loads(run.result or "")
-    except (ValueError, RecursionError):  # A worker of an earlier release ignores the schema.
+    except ValueError, RecursionError:  # A worker of an earlier release ignores the schema.
         return None

@@ -107,7 +107,7 @@ class EventTailer(ThreadComponent):
     def _wait_for_hints(self) -> list[tuple[SessionId, int]]:
         try:
             return self._broker.receive_event_hints(timeout=POLL_INTERVAL)
-        except (Unavailable, LeaseError):
+        except Unavailable, LeaseError:
             self.stopping.wait(POLL_INTERVAL.total_seconds())
             return []
 

@@ -168,7 +168,7 @@ class EventStreams:
             if not self._streams_per_run[by]:
                 del self._streams_per_run[by]
 
-    def open(self, target: StreamSource, *, after: int | None, keep_alive: timedelta) -> AsyncGenerator[bytes, None]:
+    def open(self, target: StreamSource, *, after: int | None, keep_alive: timedelta) -> AsyncGenerator[bytes]:
         """Return the SSE frames of a new stream."""
         return _Stream(self, self._context, target, after, keep_alive).frames()
 
@@ -189,7 +189,7 @@ class _Stream:
         self._ended = False
         self._has_moved = False
 
-    async def frames(self) -> AsyncGenerator[bytes, None]:
+    async def frames(self) -> AsyncGenerator[bytes]:
         """Yield frames until the run ends, the client disconnects or the process stops."""
         yield b"retry: 1000\n: connected\n\n"
         try:
@@ -200,7 +200,7 @@ class _Stream:
                     yield frame
                 async for frame in self._follow_live():
                     yield frame
-        except (Unavailable, NotFound):
+        except Unavailable, NotFound:
             return  # The client gets the error when it reconnects with Last-Event-ID.
         finally:
             self._leave_session()

@@ -130,7 +130,7 @@ class _Stream:
             yield encode_sse_frame(
                 "gone", {"address": options.mailbox.address, "code": error.code, "message": error.message}
             )
-        except (Unavailable, RequestError):
+        except Unavailable, RequestError:
             return  # The client gets the error when it reconnects with Last-Event-ID.
 
     async def _idle(self, signal: ReaderSignal) -> AsyncIterator[bytes]:

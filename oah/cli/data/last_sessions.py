@@ -84,5 +84,5 @@ def _records_directory() -> Path:
 def _read_details(path: Path) -> dict[str, Any]:
     try:
         return dict(json.loads(path.read_bytes()))
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return {}

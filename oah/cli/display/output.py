@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -21,7 +21,6 @@ from oah.core.parsing.timestamps import format_utc
 if TYPE_CHECKING:
     from oah.core import documents
 
-_Item = TypeVar("_Item")
 
 STATUS_COLOURS: Mapping[str, str] = {
     "completed": "green",
@@ -146,7 +145,7 @@ def format_duration(seconds: float) -> str:
     return f"{int(seconds)}s"
 
 
-Column = tuple[str, Callable[[_Item], object]]
+type Column[Item] = tuple[str, Callable[[Item], object]]
 """A column's title, and the function that takes its cell from an item."""
 
 
@@ -190,7 +189,7 @@ def id_cell(name: str) -> Callable[[Mapping[str, object]], Any]:
     return lambda item: short_id(str(item[name])) if item.get(name) and sys.stdout.isatty() else item.get(name)
 
 
-def print_table(items: Iterable[_Item], columns: Sequence[Column[_Item]], *, err: bool = False) -> None:
+def print_table[Item](items: Iterable[Item], columns: Sequence[Column[Item]], *, err: bool = False) -> None:
     """Print aligned columns with a header. Statuses are coloured on a terminal."""
     rows = [
         [format_cell(pick(item), width=60 if title in _FREE_TEXT_COLUMNS else None) for title, pick in columns]
@@ -205,7 +204,7 @@ def print_table(items: Iterable[_Item], columns: Sequence[Column[_Item]], *, err
     click.echo("".join(f"{line}\n" for line in lines), nl=False, err=err)
 
 
-def append_table(items: Sequence[_Item], columns: Sequence[Column[_Item]]) -> None:
+def append_table[Item](items: Sequence[Item], columns: Sequence[Column[Item]]) -> None:
     """Print an empty line and a table, unless there are no items."""
     if items:
         click.echo()
@@ -237,8 +236,8 @@ def _flatten(item: Mapping[str, object], prefix: str = "") -> Iterable[tuple[str
             yield f"{prefix}{name}", value
 
 
-def print_list(
-    items: Sequence[_Item], columns: Sequence[Column[_Item]], *, as_json: bool, limit: int | None = None
+def print_list[Item](
+    items: Sequence[Item], columns: Sequence[Column[Item]], *, as_json: bool, limit: int | None = None
 ) -> None:
     """Print items as a table or as `{items, more}` JSON.
 

@@ -64,7 +64,7 @@ def _report_changes(client: Client, run_id: str, done: threading.Event, *, queue
         delay = min(delay * 1.5, _MAX_POLL_SECONDS)
         try:
             run = client.run(run_id)
-        except (OahError, RuntimeError):
+        except OahError, RuntimeError:
             continue  # The main thread reports API failures. RuntimeError means that it has closed the client.
         state = (run["status"], get_wait_code(run))
         if queued_only and run["status"] != "queued" and state[1] != "provider_rate_limit":

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from oah.cli.parsing.arguments import search_option, selection_options, workspace_option
 from oah.cli.parsing.spec_options import CLASSES
 
-_F = TypeVar("_F", bound=Callable[..., Any])
 _RECOVERY_STATES = ("requeued", "failed", "quarantined")
 
 
-def run_filter_options(statuses: Sequence[str], *, default: str = "", event: str = "created") -> Callable[[_F], _F]:
+def run_filter_options[F: Callable[..., Any]](
+    statuses: Sequence[str], *, default: str = "", event: str = "created"
+) -> Callable[[F], F]:
     """Return a decorator that adds the options for filtering runs.
 
     `statuses` are the choices of `--status`, and `default` describes its default in the help. `event` is the verb in
@@ -33,7 +34,7 @@ def run_filter_options(statuses: Sequence[str], *, default: str = "", event: str
         click.option("--worker", help="Filter by the name or ID of the last attempt's worker."),
     )
 
-    def add(command: _F) -> _F:
+    def add(command: F) -> F:
         command = selection_options(workspace_option(command), event=event)
         for option in reversed(options):
             command = option(command)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from oah.adapters.git.command import describe_exit, shell_prelude
 from oah.errors import Conflict, InvalidRequest
@@ -18,8 +18,6 @@ from oah.errors import Conflict, InvalidRequest
 if TYPE_CHECKING:
     from oah.adapters.git.apply import ApplyTarget
     from oah.adapters.git.trees import Shell
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -57,7 +55,7 @@ class _LocalShell:
             raise Conflict(describe_exit(done.returncode, done.stderr))
         return done.stdout
 
-    def operate(self, operation: Callable[..., T], *arguments: object) -> T:
+    def operate[T](self, operation: Callable[..., T], *arguments: object) -> T:
         return operation(*arguments)
 
 

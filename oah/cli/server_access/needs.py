@@ -8,11 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Flag, auto
-from typing import TypeVar
 
 import click
 
-_F = TypeVar("_F", bound=Callable[..., object])
 _ATTRIBUTE = "server_needs"
 
 
@@ -34,10 +32,10 @@ class Need(Flag):
     """Unless it names another session, the command works on the project's own ones, even after a login."""
 
 
-def needs(need: Need, *, with_option: str | None = None) -> Callable[[_F], _F]:
+def needs[F: Callable[..., object]](need: Need, *, with_option: str | None = None) -> Callable[[F], F]:
     """Declare a command's needs, which may depend on an option. Place this below the decorator of the command."""
 
-    def declare(callback: _F) -> _F:
+    def declare(callback: F) -> F:
         setattr(callback, _ATTRIBUTE, (need, with_option))
         return callback
 

@@ -29,7 +29,7 @@ def _read_arguments(question: Question) -> Any:
         return None
     try:
         given = json.loads(lines[-1])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if f"mcp__{SERVER_NAME}__apply" in lines:
         return given

@@ -91,7 +91,7 @@ def decoded(message: bytes | str) -> Frame | None:
 def _decode_note(text: str) -> Note | None:
     try:
         fields = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(fields, dict) or not isinstance(fields.get("type"), str):
         return None

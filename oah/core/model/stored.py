@@ -11,14 +11,12 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field, fields
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import Any, ClassVar, Protocol
 
 
 class _Dataclass(Protocol):
     __dataclass_fields__: ClassVar[dict[str, Any]]
 
-
-_Record = TypeVar("_Record", bound=_Dataclass)
 
 RESTRICTION_PREFIXES = ("allowed_", "denied_", "max_", "require_")
 UNKNOWN_RESTRICTIONS = "unknown_restrictions"
@@ -92,6 +90,6 @@ def list_fields(kind: type[_Dataclass]) -> frozenset[str]:
     return frozenset(each.name for each in fields(kind))
 
 
-def build(kind: type[_Record], stored: Mapping[str, Any], **decoded: Any) -> _Record:
+def build[Record: _Dataclass](kind: type[Record], stored: Mapping[str, Any], **decoded: Any) -> Record:
     """Build a dataclass from the keys that it knows. `decoded` replaces some of their values."""
     return kind(**pick(stored, list_fields(kind)) | decoded)

@@ -28,7 +28,7 @@ def _search_hunk(lines: list[bytes], mask: SecretMask) -> bool:
         encoded = b"".join(line[1:] for line in lines[start : start + _LINES_PER_CHUNK])
         try:
             window = window[-mask.context_bytes :] + decompressor.decompress(base64.b85decode(encoded))
-        except (ValueError, zlib.error):
+        except ValueError, zlib.error:
             return False
         if mask.found_in(window):
             return True

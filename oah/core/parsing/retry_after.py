@@ -24,6 +24,6 @@ def parse_http_date(value: str | None) -> datetime | None:
     """Return the time that a header states, or None if it is not a date. A date without a zone is in UTC."""
     try:
         parsed = parsedate_to_datetime(value or "")
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)

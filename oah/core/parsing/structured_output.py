@@ -97,6 +97,6 @@ def _find_value(reply: str) -> Any:
     for candidate in (reply, fenced, reply[min(starts, default=0) :]):
         try:
             return json.loads(candidate)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             continue
     raise ValueError("it is not JSON")

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from enum import Enum
 from types import NoneType
-from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
+from typing import Annotated, Any, Literal, get_args, get_origin
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
@@ -26,10 +26,7 @@ class Schema(BaseModel):
     model_config = ConfigDict(strict=True, extra="forbid", frozen=True, allow_inf_nan=False, defer_build=True)
 
 
-SchemaT = TypeVar("SchemaT", bound=Schema)
-
-
-def validate(
+def validate[SchemaT: Schema](
     schema: type[SchemaT], data: object, *, where: str = "", key: str = "", code: str | None = None
 ) -> SchemaT:
     """Return `data` as an instance of `schema`. `key` is the table's own name.

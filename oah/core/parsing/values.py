@@ -83,7 +83,7 @@ def parse_timestamp(text: str, *, now: datetime, zone: tzinfo | None, future: bo
             parsed = datetime.fromisoformat("{}-{:0>2}-{:0>2}".format(*date.groups()) + clock)
             return parsed.replace(tzinfo=parsed.tzinfo or zone).astimezone(UTC)
         seconds = 0 if text == "now" else parse_duration(text.removeprefix("in ").removesuffix(" ago"))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(
             "expected a date such as 2026-01-31 or 2026-01-31T09:30Z, or a duration of up to 100 years such as 2h"
         ) from None
@@ -97,7 +97,7 @@ def parse_list(text: str) -> list[Any]:
     if text.startswith("["):
         try:
             return list(json.loads(text))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             # A shell removes the quotes from ["a","b"] unless the whole value is quoted.
             if not re.fullmatch(r"\[[^\[\]{}]*\]", text):
                 raise ValueError("expected a comma-separated list or a valid JSON array") from None

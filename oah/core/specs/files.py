@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import ValidationError
 
@@ -11,12 +11,10 @@ from oah.core.parsing.toml_file import KeyPath, TomlFile
 from oah.core.specs.base import Body
 from oah.core.specs.faults import summarize_faults
 
-_Spec = TypeVar("_Spec", bound=Body)
 
-
-def validate_table(
-    spec: type[_Spec], data: Mapping[str, Any], file: TomlFile, *tables: tuple[str, ...], remedy: str
-) -> _Spec:
+def validate_table[Spec: Body](
+    spec: type[Spec], data: Mapping[str, Any], file: TomlFile, *tables: tuple[str, ...], remedy: str
+) -> Spec:
     """Validate `data`, which was merged from the `tables` of a TOML file, against `spec`.
 
     Raises InvalidRequest with `remedy` and the invalid field's line in the first table that sets the field.

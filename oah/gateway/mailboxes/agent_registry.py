@@ -115,7 +115,7 @@ def _parse_card(message: Message) -> Mapping[str, Any] | None:
     """Parse a card, or return None if the message is not a JSON object."""
     try:
         found = json.loads(message.payload)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return found if isinstance(found, dict) else None
 

@@ -137,7 +137,7 @@ class Parser:
 def _parse_options(text: bytes) -> Mapping[str, object]:
     try:
         parsed = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         parsed = None
     if not isinstance(parsed, dict):
         raise ProtocolViolation(UNKNOWN)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 
 class Listener(Protocol):
@@ -16,10 +16,7 @@ class Listener(Protocol):
     def queue(self) -> str | None: ...
 
 
-L = TypeVar("L", bound=Listener)
-
-
-class _Node(Generic[L]):
+class _Node[L: Listener]:
     __slots__ = ("listeners", "next")
 
     def __init__(self) -> None:
@@ -27,7 +24,7 @@ class _Node(Generic[L]):
         self.listeners: dict[int, L] = {}
 
 
-class SubjectTrie(Generic[L]):
+class SubjectTrie[L: Listener]:
     """The subscriptions of one workspace."""
 
     def __init__(self) -> None:
@@ -84,7 +81,7 @@ class SubjectTrie(Generic[L]):
         return plain + [members[pick(len(members))] for members in groups.values()]
 
 
-def _walk(node: _Node[L], tokens: list[str], at: int) -> Iterator[L]:
+def _walk[L: Listener](node: _Node[L], tokens: list[str], at: int) -> Iterator[L]:
     if at == len(tokens):
         yield from node.listeners.values()
         return

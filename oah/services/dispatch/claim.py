@@ -33,7 +33,7 @@ class ClaimSessions:
         except Rebuilding:
             self.telemetry.count("oah_claims_total", answer="rebuilding")
             raise
-        except (Backpressure, Unavailable):
+        except Backpressure, Unavailable:
             self.telemetry.count("oah_claims_total", answer="error")
             raise
         self.telemetry.count("oah_claims_total", answer="ok" if reply.sessions else "empty")

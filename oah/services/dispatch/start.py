@@ -145,7 +145,7 @@ class StartRuns:
             # A circuit breaker may have closed between the commit and the Redis update.
             timed = [free.session_id for free in frees if HoldReason.BACKOFF in free.reasons and free.until_in]
             SessionPlacement(self.store, self.broker).follow_holds(epoch, timed)
-        except (Unavailable, LeaseError):
+        except Unavailable, LeaseError:
             self.telemetry.count("oah_redis_errors_total", kind="other")
             return False
         return True
@@ -165,7 +165,7 @@ class StartRuns:
                 self.broker.release(epoch, releases)
             if parked:
                 self.broker.free(epoch, parked)
-        except (Unavailable, LeaseError):
+        except Unavailable, LeaseError:
             self.telemetry.count("oah_redis_errors_total", kind="other")
             return False
         return True

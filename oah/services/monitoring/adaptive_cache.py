@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from oah.ports.clock import Clock
-
-T = TypeVar("T")
 
 CACHE_THRESHOLD_SECONDS = 0.02
 """Results computed within this many seconds are not cached."""
 TTL_FACTOR = 20
 
 
-class AdaptiveCache(Generic[T]):
+class AdaptiveCache[T]:
     """Caches a result for `TTL_FACTOR` times its computation time. Not thread-safe."""
 
     def __init__(self, clock: Clock, count: Callable[[], T]) -> None:

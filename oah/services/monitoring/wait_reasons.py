@@ -230,7 +230,7 @@ def _find_unplaced(
         return ()
     try:
         return tuple(view.session_id for view in broker.get_leases(epoch, session_ids) if view.place is Placement.IDLE)
-    except (Unavailable, LeaseError):
+    except Unavailable, LeaseError:
         return ()
 
 

@@ -310,7 +310,7 @@ def _parse_cursor(cursor: str | None) -> _Position:
                 return _Position(ScanPhase.READY, ready_set=at, first=max(0, int(first)))
             case _:
                 pass
-    except (ValueError, InvalidRequest):
+    except ValueError, InvalidRequest:
         pass
     raise InvalidRequest("invalid pagination cursor", hint="use next_cursor from the previous page")
 

@@ -7,13 +7,12 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from oah.core.model.repositories.repository import Approval, Checkout
 from oah.errors import AgentError
 from oah.ports.repositories import RetryLater, SetupTools
 
-T = TypeVar("T")
 _RETRY_SECONDS = (1, 2, 4, 8)
 
 
@@ -132,7 +131,7 @@ class CheckoutRecord:
             self.update(finished_turn=replace(turn, warnings=[*turn.warnings, text]))
 
 
-def retry(tools: AttemptTools, operation: Callable[[], T]) -> T:
+def retry[T](tools: AttemptTools, operation: Callable[[], T]) -> T:
     """Repeat an operation after a temporary failure, waiting as the server asks or else for longer each time."""
     delays, waited = iter(_RETRY_SECONDS), 0.0
     while True:

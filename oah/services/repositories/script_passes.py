@@ -81,7 +81,7 @@ class ScriptPasses:
             fields = json.loads(note)
             last = ScriptPass(**{name: fields[name] for name in ScriptPass.__slots__})
             return replace(last, ignored=tuple(map(str, last.ignored)))
-        except (ValueError, LookupError, TypeError):  # A script can write the note.
+        except ValueError, LookupError, TypeError:  # A script can write the note.
             message = "the clone's record of the last script is damaged"
             raise AgentError(message, code="repository_failed", hint=_START_OVER) from None
 

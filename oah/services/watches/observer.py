@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import cached_property, partial
-from typing import TypeVar
 
 from oah.core.model.watches.forge import Check, Item, ItemRef, Person, Revision
 from oah.core.model.watches.review import FileDiff
@@ -22,8 +21,6 @@ from oah.ports.forge_projects import Project
 from oah.services.watches.setbacks import Setbacks
 
 log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class Observer:
@@ -111,11 +108,11 @@ class Observer:
         view = self._add_review_facts(view)
         return self._add_checks(view) if policy.follows_checks(thread, item) and not session.busy else view
 
-    def attempt(self, step: str, request: Callable[[], T]) -> T:
+    def attempt[T](self, step: str, request: Callable[[], T]) -> T:
         """Call `request`, and count its failures under the name `step`. See `Setbacks.attempt`."""
         return self._setbacks.attempt(self.item.url, step, request)
 
-    def try_optional(self, step: str, request: Callable[[], T]) -> T | None:
+    def try_optional[T](self, step: str, request: Callable[[], T]) -> T | None:
         """Return the result of `request`, or None if the forge refuses it or keeps failing at it."""
         try:
             return self.attempt(step, request)

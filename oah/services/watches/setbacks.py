@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TypeVar
 
 from oah.errors import AgentError
 from oah.ports.repositories import RetryLater
@@ -12,7 +11,6 @@ from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 _MAX_FAILURES = 3
 _MAX_REMEMBERED = 10_000
 
@@ -27,7 +25,7 @@ class Setbacks:
         self._telemetry = telemetry
         self._failures: dict[tuple[str, str], tuple[int, str]] = {}
 
-    def attempt(self, url: str, step: str, request: Callable[[], T]) -> T:
+    def attempt[T](self, url: str, step: str, request: Callable[[], T]) -> T:
         """Call `request`, and count its failures to reach the forge for this item and step.
 
         After `_MAX_FAILURES`, the next call raises AgentError `pull_request_failed`, for which callers have a fallback.

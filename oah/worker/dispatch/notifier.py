@@ -91,5 +91,5 @@ class Notifier(ThreadComponent):
                 broker.publish_event_hints(list(hints.items()))
             if started_sessions:
                 broker.pop_run_hints(self._epochs.current(), started_sessions)
-        except (Unavailable, LeaseError):
+        except Unavailable, LeaseError:
             self._telemetry.count("oah_redis_errors_total", kind="other")

@@ -11,7 +11,6 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from oah.core.dialogue.instructions import join_instructions
 from oah.core.dialogue.trusted_config import BranchConfig, BranchReader, name_instruction_files
@@ -33,7 +32,6 @@ from oah.worker.execution.endings import describe_error
 from oah.worker.execution.repository_tools import RepositoryTools
 from oah.worker.rules import ProfileRules
 
-T = TypeVar("T")
 MIRROR_FAILURES = "oah_repository_mirror_failures_total"
 
 
@@ -138,7 +136,7 @@ class AttemptProject:
             return variables | {"PATH": f"{old_path}:{new_path}"}
         return variables
 
-    def _try(self, update: Callable[[], T]) -> T:
+    def _try[T](self, update: Callable[[], T]) -> T:
         """Call `update` with retries, or only once if copying another repository has already failed.
 
         Retrying for every repository would multiply the delay of a forge's outage.

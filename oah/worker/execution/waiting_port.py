@@ -4,18 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-_Port = TypeVar("_Port")
 Outlast = Callable[[Callable[[], Any]], Any]
 
 
-def make_waiting(port: _Port, outlast: Outlast) -> _Port:
+def make_waiting[Port](port: Port, outlast: Outlast) -> Port:
     """Wrap a port, such as the store, so that each method call goes through `outlast`, which retries during an outage.
 
     The repositories that the port holds are wrapped too.
     """
-    return cast(_Port, _WaitingPort(port, outlast))
+    return cast(Port, _WaitingPort(port, outlast))
 
 
 class _WaitingPort:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import fcntl
-import gc
 import os
 import shutil
 import signal
@@ -15,7 +14,6 @@ import tempfile
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -262,22 +260,3 @@ def test_replacing_the_directory_disconnects_clients_of_the_old_server(data_dir:
         assert application.recv(1) == b""
     eventually(lambda: not any(processes(moved).values()))
     assert count_clients(str(server.socket)) is not None
-
-
-@pytest.mark.parametrize("name", ["short", "long" * 30])
-def test_memory_without_lupa_gives_each_caller_a_temporary_server(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
-) -> None:
-    monkeypatch.setitem(sys.modules, "lupa", None)
-    data_dir = tmp_path / name
-    first, second = (open_server("memory://", data_dir=data_dir) for _ in range(2))
-    assert isinstance(first, PrivateServer)
-    assert isinstance(second, PrivateServer)
-    assert first.socket != second.socket
-    assert first.socket.parent == socket_path(data_dir / "redis").parent  # The sandbox hides this directory.
-    with closing(open_broker("memory://", server=first)) as broker:
-        assert broker.read_epoch().id is None
-    directories = [first.directory, second.directory]
-    del first, second, broker
-    gc.collect()
-    eventually(lambda: not any(each.exists() or processes(each)["server"] for each in directories))

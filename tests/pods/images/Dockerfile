@@ -1,10 +1,10 @@
 # Images that the tests need besides OAH's own, built without a registry.
 
-FROM python:3.12-slim AS pause
+FROM python:3.15-slim AS pause
 ENTRYPOINT ["sleep", "infinity"]
 
 # Stands in for the official images of PostgreSQL and Valkey.
-FROM python:3.12-slim AS stores
+FROM python:3.15-slim AS stores
 RUN groupadd --gid 999 postgres && useradd --uid 999 --gid postgres postgres \
  && apt-get update && apt-get install --yes --no-install-recommends postgresql redis-server \
  && ln -sf /usr/lib/postgresql/*/bin/* /usr/local/bin/ \

@@ -32,7 +32,7 @@ def dial(fleet: Fleet) -> RawNatsClient:
     def connected() -> RawNatsClient | None:
         try:
             return RawNatsClient(address).connect(headers=True)
-        except (ConnectionError, AssertionError):
+        except ConnectionError, AssertionError:
             return None
 
     found = eventually(connected, within=60, every=0.1)

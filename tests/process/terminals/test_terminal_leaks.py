@@ -53,7 +53,7 @@ def nothing_left(harness: Bench) -> Iterator[None]:
     assert harness.host.live_agent_ids() == ()
     assert harness.host.host_pid == pid
     eventually(
-        lambda: all(map(le, resource_counts(pid), before)),
+        lambda: all(map(le, resource_counts(pid), before, strict=True)),
         description=f"threads, descriptors as before: {before}, not {resource_counts(pid)}",
     )
     eventually(lambda: zombies(pid) <= others, description="no zombie")

@@ -49,7 +49,7 @@ def hold(turn, within=10):
 class Turn:
     """What a program received for one turn, answer or command. `files` has the names in its working directory."""
 
-    program: "Program"
+    program: Program
     request: TurnRequest
     control: TurnControl
     files: set

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from oah.errors import Unavailable
 from tests.support.chaos.facts import StateInspector, sample_steady_state
@@ -21,8 +20,6 @@ from tests.support.chaos.users import ClientResults, Users
 from tests.support.checks.ledger import Violation
 from tests.support.checks.verdict import find_violations
 from tests.support.waiting import eventually
-
-T = TypeVar("T")
 
 QUIET_WITHIN = 150.0
 """Seconds allowed for the fleet to become idle after faults end: several leases on a loaded machine."""
@@ -162,7 +159,7 @@ def _requeue_failed(stage: ChaosEnvironment, witness: StateInspector) -> int:
     return len(failed)
 
 
-def _retry_unavailable(call: Callable[[], T]) -> T:
+def _retry_unavailable[T](call: Callable[[], T]) -> T:
     """Retry a call on `Unavailable`, which stale connections cause after a restart."""
     answers: list[T] = []
 

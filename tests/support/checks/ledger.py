@@ -85,7 +85,7 @@ def _parse_lines(content: bytes) -> list[Line]:
         try:
             row = json.loads(text)
             line = Line(row["session"], row["run"], row["attempt"], row["number"], row["at"], row["pid"])
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             continue
         lines.append(line)
     return lines

@@ -171,7 +171,7 @@ class Bench:
         self.opened.append(agent)
         return agent
 
-    def fresh(self) -> "Bench":
+    def fresh(self) -> Bench:
         """Reset run numbering for the next test."""
         self.runs = itertools.count(1)
         return self

@@ -11,12 +11,10 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from oah.client import Client
 from oah.errors import Conflict, Unavailable
-
-T = TypeVar("T")
 
 BUSY_SESSIONS = 4
 RUNS_PER_SESSION = 25
@@ -59,7 +57,7 @@ class Workload:
         self.submitted[session] = number
         return session, number
 
-    def _repeat(self, request: Callable[[], T]) -> T:
+    def _repeat[T](self, request: Callable[[], T]) -> T:
         while True:
             with suppress(Unavailable):
                 return request()

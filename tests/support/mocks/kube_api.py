@@ -439,7 +439,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._send(201 if self.command == "POST" else 200, _JSON, json.dumps(document).encode())
         except Refusal as refusal:
             self._send(refusal.code, {**_JSON, **refusal.headers}, json.dumps(refusal.document()).encode())
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             self.close_connection = True
 
     do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = handle_one

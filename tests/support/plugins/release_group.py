@@ -85,7 +85,6 @@ MOVED = (
     "system/test_routine_operations.py::test_guide_for_postgresql_and_s3",
     "system/test_routine_operations.py::test_suspend_*",
     # The wheel keeps its installation with the lowest versions.
-    "system/test_wheel.py::test_demo_runs_on_the_newest_python",
     # These are matrices of every route. `make test` checks the responses of its own API against their schemas.
     "system/test_damaged_json.py::*",
     "system/test_openapi_conformance.py::*",

@@ -178,7 +178,7 @@ class Proxy:
             finally:
                 requests.cancel()
                 answered.cancel()
-        except (OSError, asyncio.CancelledError):
+        except OSError, asyncio.CancelledError:
             pass
         finally:
             del self._open[task]

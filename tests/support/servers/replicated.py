@@ -136,9 +136,9 @@ class SentinelGroup(RealServer):
             f"port {port}\nbind 127.0.0.1\nrequirepass watch\nsentinel monitor main 127.0.0.1 {first.port} 1\n"
             f"sentinel down-after-milliseconds main {down_after_ms}\nsentinel failover-timeout main 10000\n"
         )
-        sentinel = subprocess.Popen([REDIS_7, configuration, "--sentinel"], stdout=subprocess.DEVNULL)
-        stack.enter_context(sentinel)
-        stack.callback(sentinel.kill)
+        process = subprocess.Popen([REDIS_7, configuration, "--sentinel"], stdout=subprocess.DEVNULL)
+        stack.enter_context(process)
+        stack.callback(process.kill)
         self._sentinel = redis.Redis("127.0.0.1", port, password="watch", protocol=2)
         self.url = f"redis+sentinel://127.0.0.1:{port}/main?sentinel_password=watch"
         _until(lambda: self._sentinel.sentinel_slaves("main"), "Sentinel knows the replica")

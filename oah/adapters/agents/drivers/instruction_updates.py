@@ -88,7 +88,7 @@ class InstructionUpdates:
             stored = json.loads(self._file.read(_MAX_BYTES))
         except FileNotFoundError:
             return None
-        except (OSError, ValueError, RecursionError):
+        except OSError, ValueError, RecursionError:
             return KnownInstructions()
         run_id = get_text(stored, "updated_by")
         return KnownInstructions(get_text(stored, "digest"), run_id if run_id.isidentifier() else "")

@@ -71,7 +71,7 @@ def _read_variables(file: ConfinedFile) -> Json | None:
     try:
         content = file.directory.call(file_server.read_through_links, file.name, _MAX_SETTINGS_BYTES)
         return get_object(json.loads(content), "env")
-    except (FileNotFoundError, ValueError, RecursionError):
+    except FileNotFoundError, ValueError, RecursionError:
         return {}
     except OSError:
         return None

@@ -97,5 +97,5 @@ class StrayTurns:
             return Usage(**json.loads(self._file.read(_MAX_BYTES))).sanitized()
         except OSError:
             return None
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             return UNKNOWN_USAGE

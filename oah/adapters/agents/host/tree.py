@@ -223,7 +223,7 @@ def _read_rlimit_tag(pid: int) -> int:
         limit = resource.prlimit(pid, RLIMIT_LOCKS)[1]
     except PermissionError:
         limit = _limit_from_proc(pid)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
     return 0 if limit == resource.RLIM_INFINITY else limit
 

@@ -201,7 +201,7 @@ class PtyHostClient:
         )
         try:
             process: PtyProcess = future.result(SPAWN_SECONDS)
-        except (Unavailable, TimeoutError):
+        except Unavailable, TimeoutError:
             connection.mark_lost("the PTY host did not respond to a spawn request")
             # The agent may already have been forked. Recovery must kill it before its session can move to another
             # worker.
@@ -269,7 +269,7 @@ class PtyHostClient:
                 lambda answer, _: bool(answer[2]), "signal", agent_id, int(signum), group
             )
             return bool(future.result(SPAWN_SECONDS))
-        except (Unavailable, TimeoutError):
+        except Unavailable, TimeoutError:
             return False
 
     def kill(self, agent_id: str, *, timeout: timedelta = UNKILLABLE_AFTER) -> bool:
@@ -379,7 +379,7 @@ class PtyHostClient:
                     if not self._stopping.is_set():
                         self._connect()
                 return
-            except (Unavailable, OSError):
+            except Unavailable, OSError:
                 _log.exception("the PTY host failed to start; retrying")
 
 

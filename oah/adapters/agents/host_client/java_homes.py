@@ -21,5 +21,5 @@ def build_java_env(home: str | None, uid: int | None) -> dict[str, str]:
 def _owns_home(uid: int) -> bool:
     try:
         return os.stat(pwd.getpwuid(uid).pw_dir).st_uid == uid
-    except (KeyError, OSError):
+    except KeyError, OSError:
         return False

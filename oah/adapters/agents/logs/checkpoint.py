@@ -244,7 +244,7 @@ def _truncate(files: dict[ConfinedFile, tuple[int, Any]]) -> bool:
                 opened.truncate(size)
             if not size:
                 file.remove()
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     return bool(files)
 
@@ -254,5 +254,5 @@ def _digest(file: ConfinedFile, size: int) -> str:
         with file.open() as opened:
             start = opened.seek(max(size - _DIGEST_BYTES, 0))
             return hashlib.sha256(opened.read(size - start)).hexdigest()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""

@@ -43,7 +43,7 @@ def _compile(text: str) -> Expression:
     def evaluate(record: Any) -> Any:
         try:
             return expression.search(record, _OPTIONS)
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             return None
 
     return evaluate

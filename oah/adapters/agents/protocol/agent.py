@@ -175,7 +175,7 @@ class ProtocolAgent(CodingAgent):
         name = self._rules.config_env
         try:
             own = dict(json.loads(self.spec.env.get(name) or self.profile.env.get(name) or "{}"))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise AgentError(f"{name} must be a JSON object", code="spawn_failed") from None
         return merge_config(merge_config(self._rules.config, own), self.launch.config)
 

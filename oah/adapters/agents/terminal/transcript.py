@@ -103,14 +103,14 @@ def _parse_header(line: bytes) -> tuple[int, int]:
     try:
         header = json.loads(line)
         return _validate_size(int(header["height"]), int(header["width"])) or _DEFAULT_SIZE
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return _DEFAULT_SIZE
 
 
 def _parse_event(line: bytes) -> tuple[str, str] | None:
     try:
         _, kind, text = json.loads(line)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None
     return (kind, text) if kind in ("o", "r") and isinstance(text, str) else None
 

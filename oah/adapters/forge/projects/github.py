@@ -252,7 +252,7 @@ class GitHubProject(HubProject):
             response = self._api.client.send(self._api.token, "GET", url, headers=_WITH_HTML)
             page = parse_json(url, response.body)["body_html"]
             addresses = [urlsplit(html.unescape(each)) for each in _IMAGE_SOURCE.findall(page)]
-        except (AgentError, LookupError, TypeError, ValueError):
+        except AgentError, LookupError, TypeError, ValueError:
             return None
         origins = (_SIGNED_IMAGES, urlsplit(self._api.page)[:2])
         signed = (each for each in addresses if each[:2] in origins and each.query)

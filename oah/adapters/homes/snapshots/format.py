@@ -153,8 +153,8 @@ class CheckpointNote:
     def decode(cls, document: Mapping[str, Any]) -> CheckpointNote:
         """Parse a note, ignoring added fields."""
         fields = {name: document["position"][name] for name in TurnPosition.__slots__}
-        position = TurnPosition(**fields | {"at": datetime.fromisoformat(fields["at"])})
-        return cls(position, document["settled"], document["baseline"])
+        fields["at"] = datetime.fromisoformat(fields["at"])
+        return cls(TurnPosition(**fields), document["settled"], document["baseline"])
 
 
 @dataclass(frozen=True, slots=True)

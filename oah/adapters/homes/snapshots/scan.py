@@ -188,7 +188,7 @@ def _open_directory(entry: Entry) -> int | None:
     """Return a descriptor, or None if the directory has been removed or replaced."""
     try:
         return os.open(entry.name, _OPEN | os.O_DIRECTORY, dir_fd=entry.parent)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

@@ -83,7 +83,7 @@ def list_offers(directory: Path) -> list[Tree]:
     try:
         lines = sidecar(directory, "bases").read_text(encoding="ascii").splitlines()
         return [Tree.decode(json.loads(line)) for line in lines]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 

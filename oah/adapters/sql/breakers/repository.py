@@ -262,5 +262,6 @@ def _choose_trial(connection: Connection, breaker: Breaker) -> SessionId | None:
     order = (func.max(runs.c.attempt), func.min(runs.c.queued_at).desc(), runs.c.session_id.desc())
     ranked = query.group_by(runs.c.session_id).order_by(*order)
     if not breaker.circuit.worker_id:
-        return connection.scalar(ranked.limit(1))
+        first: SessionId | None = connection.scalar(ranked.limit(1))
+        return first
     return next(iter(filter_affected(connection, breaker, connection.scalars(ranked.limit(SAMPLE_SIZE)).all())), None)

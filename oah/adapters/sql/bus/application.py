@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from sqlalchemy import Connection, Engine, MetaData, NullPool, create_engine, exc, false, make_url, update
 from sqlalchemy.schema import CreateTable
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-ApplicationEngine: TypeAlias = "Engine | AsyncEngine"
-AsyncTransaction: TypeAlias = "AsyncConnection | AsyncSession"
-ApplicationTransaction: TypeAlias = "Connection | Session"
+type ApplicationEngine = "Engine | AsyncEngine"
+type AsyncTransaction = "AsyncConnection | AsyncSession"
+type ApplicationTransaction = "Connection | Session"
 
 metadata = MetaData()
 _TABLES = define_bus_tables(metadata, "oah_bus")

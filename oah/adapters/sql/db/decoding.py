@@ -11,14 +11,12 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import lru_cache, wraps
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from oah.errors import Conflict, InvalidRequest
 
 log = logging.getLogger(__name__)
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _DECODING_ERRORS = (ValueError, TypeError, KeyError, AttributeError, OverflowError, InvalidRequest)
 
@@ -29,7 +27,7 @@ class UnreadableRow(Conflict):
     retryable = True
 
 
-def row_decoder(decode: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+def row_decoder[**P, T](decode: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
     """Decorate a function that decodes a row, so that an invalid value raises `UnreadableRow`.
 
     The error names the row by its first column, or by its `id` if the row is a mapping.
@@ -50,7 +48,7 @@ def row_decoder(decode: Callable[Concatenate[Any, P], T]) -> Callable[Concatenat
     return checked
 
 
-def decode_readable(decode: Callable[[Any], T], rows: Iterable[Any]) -> list[T]:
+def decode_readable[T](decode: Callable[[Any], T], rows: Iterable[Any]) -> list[T]:
     """Decode rows, logging and omitting those that raise `UnreadableRow`."""
     decoded = []
     for row in rows:
@@ -78,7 +76,7 @@ def load_json_or_text(text: str) -> Any:
         return text
 
 
-def decode_or(decode: Callable[[Any], T], value: Any, default: T) -> T:
+def decode_or[T](decode: Callable[[Any], T], value: Any, default: T) -> T:
     """Decode a value, or log it and return `default`. Use this where omitting the row would block other rows."""
     try:
         return decode(value)

@@ -6,7 +6,6 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from datetime import timedelta
-from typing import TypeVar
 
 from sqlalchemy import Connection
 
@@ -14,8 +13,6 @@ from oah.adapters.sql.db.database import Database, MarkedOwners
 from oah.adapters.sql.db.statements import Statements
 from oah.errors import Broken, InDoubt, Unavailable
 from oah.ports.telemetry import Telemetry
-
-T = TypeVar("T")
 
 
 class InstrumentedDatabase(Database):
@@ -79,7 +76,7 @@ class InstrumentedDatabase(Database):
         self._database.close()
 
     @contextmanager
-    def _timed(self, work: str, transaction: AbstractContextManager[T]) -> Iterator[T]:
+    def _timed[T](self, work: str, transaction: AbstractContextManager[T]) -> Iterator[T]:
         with self._measure(work), transaction as handle:
             yield handle
 

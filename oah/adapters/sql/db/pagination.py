@@ -6,7 +6,7 @@ import base64
 import binascii
 from collections.abc import Callable
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, Table, and_, or_
 
@@ -14,8 +14,6 @@ from oah.adapters.sql.columns import from_us, to_us
 from oah.adapters.sql.db.decoding import decode_readable
 from oah.errors import InvalidRequest
 from oah.ports.store.protocol import Page
-
-T = TypeVar("T")
 
 MAX_PAGE_SIZE = 1_000
 """Maximum number of items in a page."""
@@ -41,7 +39,7 @@ def after_cursor(table: Table, cursor: str, *, by: str = "created_at") -> Column
     return and_(created <= created_at, or_(created < created_at, table.c.id < row_id))  # `<=` bounds the index scan.
 
 
-def fetch_page(
+def fetch_page[T](
     connection: Connection,
     statement: Select[Any],
     table: Table,

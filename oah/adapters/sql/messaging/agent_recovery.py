@@ -139,7 +139,7 @@ class MessageRecoveryRepository(Repository):
 _EAGER = and_(sessions.c.wake == WakeMode.EAGER.value, sessions.c.wake_stopped.is_(None))
 
 
-def select_overdue_sessions(longer_than: timedelta, *, stopped: bool) -> Select[Any]:
+def select_overdue_sessions(longer_than: timedelta, *, stopped: bool) -> Select[*tuple[Any, ...]]:
     """Build a query for idle, unheld sessions with deliverable messages older than `longer_than`.
 
     Set `stopped` to include sessions whose wakes were disabled after repeated failures.

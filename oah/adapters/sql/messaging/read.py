@@ -76,7 +76,9 @@ class MessageReadRepository(Repository):
         after = {priority: watermarks.watermarks.get(priority, 0) for priority in priorities}
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
-            mailbox_probe = select(literal_column("-1"), literal_column("0"), mailboxes.c.id, literal_column("0"))
+            mailbox_probe: Select[*tuple[Any, ...]] = select(
+                literal_column("-1"), literal_column("0"), mailboxes.c.id, literal_column("0")
+            )
             arms = [
                 mailbox_probe.where(mailboxes.c.id == mailbox_id, MAILBOX_UNEXPIRED),
                 *select_new_messages(mailbox_id, after, limit),
@@ -169,7 +171,7 @@ def select_new_messages(mailbox_id: str, after: Mapping[Priority, int], limit: i
     columns = (messages.c.seq, messages.c.id, func.length(messages.c.payload).label("size"))
     arms = []
     for priority, seq in after.items():
-        chosen = select(literal_column(str(priority.value)).label("priority"), *columns)
+        chosen: Select[*tuple[Any, ...]] = select(literal_column(str(priority.value)).label("priority"), *columns)
         arm = _filter_live(chosen, mailbox_id, priority, seq).where(MESSAGE_UNEXPIRED).limit(limit).subquery()
         arms.append(select(arm))
     return arms

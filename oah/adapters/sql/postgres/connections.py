@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 from psycopg import generators, sql
@@ -34,8 +34,6 @@ from oah.adapters.sql.postgres.options import TIMEOUTS, list_option_names, split
 from oah.adapters.sql.postgres.pipeline import Pipeline, Query
 from oah.adapters.sql.postgres.url import parse_url, read_password, split_password_file
 from oah.errors import Unavailable
-
-RV = TypeVar("RV")
 
 CONNECT_SECONDS = 2
 RESPONSE_MARGIN_SECONDS = 5
@@ -154,7 +152,7 @@ class BoundedConnection(psycopg.Connection[Any]):
             self._batches.send(queries, early=begin)
             self.wait(self._batches.receive_early(len(begin)), timeout=timeout)
             self._require_primary(read_only=begin[1].rows == [("on",)])
-        except (psycopg.DataError, UnicodeError):  # Nothing was sent.
+        except psycopg.DataError, UnicodeError:  # Nothing was sent.
             raise
         except BaseException:
             self.close()
@@ -195,7 +193,7 @@ class BoundedConnection(psycopg.Connection[Any]):
             raise psycopg.OperationalError(results[-1].get_error_message())
         return [result.get_value(0, 0) if result.ntuples else None for result in results]
 
-    def wait(self, gen: PQGen[RV], interval: float = 0.1, timeout: float | None = None) -> RV:
+    def wait[RV](self, gen: PQGen[RV], interval: float = 0.1, timeout: float | None = None) -> RV:
         """Wait for a response, raising `OperationalError` on timeout."""
         limit = self.answer_within if timeout is None else timeout
         try:
@@ -355,7 +353,7 @@ class MarkConnection:
         if self._connection is not None:
             try:
                 return self._mark_owners(worker, table, left, timeout)
-            except (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
+            except psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction:
                 if left() <= 0:
                     raise
                 self._disconnect()

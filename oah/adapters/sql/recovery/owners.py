@@ -104,7 +104,7 @@ def read_count(record: object, name: str) -> int:
     return count if isinstance(count, int) else 0
 
 
-def _select_owners() -> Select[Any]:
+def _select_owners() -> Select[*tuple[Any, ...]]:
     active = and_(runs.c.session_id == session_owners.c.session_id, runs.c.status.in_(ACTIVE))
     return (
         select(

@@ -77,7 +77,7 @@ def copy_uploads(connection: Connection, source: SessionId, target: SessionId, f
     for upload in (*uploads.values(), *(each for each in files if each.path not in uploads)):
         try:
             add_upload(connection, target, upload)
-        except (Conflict, PayloadTooLarge):
+        except Conflict, PayloadTooLarge:
             refused.append(upload.path)
     return refused
 

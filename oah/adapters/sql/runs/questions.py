@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.decoding import skip_unreadable
@@ -41,8 +41,6 @@ from oah.errors import Conflict
 from oah.ports.store.runs.questions import TERMINAL_ACTOR, NewQuestion, RecordedQuestion, ResumedAnswer
 from oah.ports.store.runs.steps import NewStep, RunCaller
 from oah.ports.store.types import RunFence, RunTransitionResult
-
-T = TypeVar("T")
 
 
 class QuestionRepository(StepRepository):
@@ -197,7 +195,7 @@ class QuestionRepository(StepRepository):
         return numbers()[0]
 
 
-def _split_at_repeats(items: Sequence[T], run_of: Callable[[T], RunId]) -> Iterator[list[T]]:
+def _split_at_repeats[T](items: Sequence[T], run_of: Callable[[T], RunId]) -> Iterator[list[T]]:
     """Split items into consecutive batches, so that no batch has two items of one run."""
     batch: dict[RunId, T] = {}
     for item in items:

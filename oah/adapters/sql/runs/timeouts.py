@@ -7,7 +7,7 @@ session's lock.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import select, text, update
 
@@ -24,7 +24,6 @@ from oah.core.model.runs.timeout import TimeoutReason
 from oah.errors import Unavailable
 from oah.ports.store.runs.steps import ExpiredRun, OverdueStep
 
-T = TypeVar("T")
 ROWS_PER_TRANSACTION = 25
 TIMEOUT_ACTOR = "time-out"
 """Actor recorded on stop requests caused by a timeout."""
@@ -57,7 +56,7 @@ class TimeoutRepository(Repository):
             rows, lambda transaction, row: _stop_overdue_step(transaction, row.run_id, row.number), should_continue
         )
 
-    def _apply(
+    def _apply[T](
         self, rows: list[Any], change: Callable[[Transaction, Any], T | None], should_continue: Callable[[], bool]
     ) -> list[T]:
         """Change the rows in short transactions, so that no submit waits long for a session's lock."""

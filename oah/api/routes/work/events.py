@@ -131,9 +131,7 @@ def _resolve_subject(
     return events.load_source(state.context.store.sessions, state.context.store.runs, session_id, run_id, workspace_id)
 
 
-async def _stream_while_authorized(
-    frames: AsyncGenerator[bytes, None], check: Callable[[], None]
-) -> AsyncIterator[bytes]:
+async def _stream_while_authorized(frames: AsyncGenerator[bytes], check: Callable[[], None]) -> AsyncIterator[bytes]:
     """Yield frames while the caller's key is valid. A store outage does not fail the check."""
     clock = asyncio.get_running_loop().time
     checked_at = clock()

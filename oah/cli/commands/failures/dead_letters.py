@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -51,10 +51,8 @@ _QUARANTINE_COLUMNS = (
 _MAX_PREVIEW_ITEMS = 20
 """Maximum number of dead letters listed in a confirmation prompt."""
 
-F = TypeVar("F", bound=Callable[..., Any])
 
-
-def _filter_options(command: F) -> F:
+def _filter_options[F: Callable[..., Any]](command: F) -> F:
     """Add the dead letter filter options to a command."""
     for option in (
         click.option(
@@ -91,7 +89,7 @@ def dead_letter() -> None:
 @pass_connection
 def list_(connection: Connection, /, *, state: str, limit: int, as_json: bool, **options: Any) -> None:
     """List dead letters, most recent failure first."""
-    selection = omit_unset(**options) | ({} if state == "all" else {"state": state})
+    selection = omit_unset(state=None if state == "all" else state, **options)
     print_list(connection.client.dead_letters(limit=limit + 1, **selection), _COLUMNS, as_json=as_json, limit=limit)
 
 
@@ -245,7 +243,7 @@ def quarantine() -> None:
 @pass_connection
 def list_quarantined(connection: Connection, /, *, limit: int, as_json: bool, **options: Any) -> None:
     """List quarantined runs and their notes, newest first."""
-    selection = omit_unset(**options) | {"recovery_state": "quarantined"}
+    selection = omit_unset(recovery_state="quarantined", **options)
     print_list(connection.client.runs(limit=limit + 1, **selection), _QUARANTINE_COLUMNS, as_json=as_json, limit=limit)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -72,16 +72,14 @@ _CORDON_COLUMNS: Sequence[Column[documents.WorkerCordon]] = (
     ("CORDONED", _format_cordon),
 )
 
-_F = TypeVar("_F", bound=Callable[..., Any])
 
-
-def _worker_selector(command: _F) -> _F:
+def _worker_selector[F: Callable[..., Any]](command: F) -> F:
     """Add parameters that select workers by ID, name or pool."""
     option = click.option("--pool", help="Select every live worker in this pool.")
     return option(click.argument("worker_ids", metavar="[WORKER]...", nargs=-1)(command))
 
 
-def drain_options(command: _F) -> _F:
+def drain_options[F: Callable[..., Any]](command: F) -> F:
     """Add the `--deadline` and `--then` options."""
     deadline = click.option(
         "--deadline",

@@ -37,7 +37,7 @@ def has_key_helper(path: Path) -> bool:
     """Return whether a `settings.json` names a command that prints the provider's key."""
     try:
         return bool(get_text(json.loads(path.read_bytes()), "apiKeyHelper"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -135,7 +135,7 @@ class RunFollower:
                 answer = choices[answer].key if answer in choices else answer
                 if answer is None or self._refuse(parsed, answer, question["number"]) or self._send(answer, question):
                     return
-        except (EOFError, OSError):
+        except EOFError, OSError:
             if self._shared:
                 self._print_own_keys(choices)
                 self._print_line(f"no answer on standard input; waiting for: oah run input {self.run_id} ANSWER")

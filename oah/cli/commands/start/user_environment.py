@@ -345,7 +345,7 @@ class UserEnvironmentReader:
     def _read(self, path: Path) -> str:
         try:
             return decode_text(path.read_bytes(), source=str(path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return ""
         except (OSError, InvalidRequest) as error:
             self.notices.append(f"warning: not using {path}, which cannot be read: {error}")

@@ -249,7 +249,7 @@ def _list_unused(text: str, inherited: Collection[str], of_provider: Collection[
 def _list_rules(directory: Path) -> list[Path]:
     try:
         return sorted(path for path in directory.iterdir() if path.suffix == ".rules")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     except OSError as error:
         raise _describe_unreadable(directory, error) from None

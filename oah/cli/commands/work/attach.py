@@ -160,7 +160,7 @@ def _window_size() -> tuple[int, int]:
     """Query the window's rows and columns. LINES and COLUMNS are ignored because they go stale on resize."""
     try:
         found = os.get_terminal_size(sys.stdout.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return _DEFAULT_SIZE
     return (found.lines, found.columns) if found.lines > 0 and found.columns > 0 else _DEFAULT_SIZE
 

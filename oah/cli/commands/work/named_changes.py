@@ -6,7 +6,7 @@ import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from oah.client import Client
     from oah.core import documents
 
-_Command = TypeVar("_Command", bound=Callable[..., Any])
 _Action = Callable[..., "documents.ChangeResult"]
 _WITHOUT_EFFECT = ("unchanged", "skipped", "refused")
 _PLANS = {
@@ -60,7 +59,7 @@ def _read_patterns(values: Sequence[str]) -> list[str] | None:
     return [pattern for value in values for pattern in split_patterns(value)] or None
 
 
-def _wait_options(command: _Command) -> _Command:
+def _wait_options[Command: Callable[..., Any]](command: Command) -> Command:
     wait = click.option(
         "--wait", is_flag=True, help="Wait for the runs, and show the table. Exits with 1 on a failure."
     )
@@ -68,7 +67,7 @@ def _wait_options(command: _Command) -> _Command:
     return wait(timeout(command))
 
 
-def _action_options(command: _Command) -> _Command:
+def _action_options[Command: Callable[..., Any]](command: Command) -> Command:
     return _repo_option(_dry_run_option(workspace_option(json_option(command))))
 
 

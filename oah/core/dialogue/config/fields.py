@@ -8,10 +8,10 @@ from typing import Annotated
 from pydantic import AfterValidator, Field
 
 from oah.core.dialogue.transcripts.json_paths import parse_selector
-from oah.core.parsing.validation import SchemaT, validate
+from oah.core.parsing.validation import Schema, validate
 
 
-def parse_table(schema: type[SchemaT], table: object, key: str, source: str) -> SchemaT:
+def parse_table[SchemaT: Schema](schema: type[SchemaT], table: object, key: str, source: str) -> SchemaT:
     """Validate the table `key`. Raises InvalidRequest `invalid_profile`, naming the file and key."""
     return validate(schema, table, where=f"profile {source}", key=key, code="invalid_profile")
 

@@ -10,9 +10,9 @@ import re
 import unicodedata
 from collections.abc import Callable, Container
 from itertools import islice
-from typing import Literal, TypeAlias
+from typing import Literal
 
-ListNames: TypeAlias = Callable[[Literal["/", "."]], Container[str] | None]
+type ListNames = Callable[[Literal["/", "."]], Container[str] | None]
 """Returns the normalized names in the root or the working directory, or None if they are unknown."""
 
 _MAX_PATH = 4096

@@ -145,7 +145,7 @@ def parse_transcript_line(line: bytes) -> Any:
     """Parse a transcript line, or return None if it is not a JSON object."""
     try:
         found = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return found if isinstance(found, dict) else None
 

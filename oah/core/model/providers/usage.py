@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any
 
 MAX_TOKENS = 10**12
 MAX_COST_USD = 10**6
-_Number = TypeVar("_Number", int, float)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,11 +142,11 @@ def sum_usage(parts: Collection[Usage]) -> Usage:
     return sum(parts, UNKNOWN_USAGE).with_unpriced(sum(part.count_unpriced() for part in parts))
 
 
-def _add(left: _Number | None, right: _Number | None) -> _Number | None:
+def _add[Number: (int, float)](left: Number | None, right: Number | None) -> Number | None:
     if left is None:
         return right
     return left if right is None else left + right
 
 
-def _within(value: _Number | None, limit: int) -> _Number | None:
+def _within[Number: (int, float)](value: Number | None, limit: int) -> Number | None:
     return value if value is not None and 0 <= value <= limit else None

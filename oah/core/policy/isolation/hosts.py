@@ -5,14 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from oah.core.parsing.hosts import format_host, parse_host
 from oah.core.policy.isolation import egress
 from oah.errors import Forbidden
 
-Hosts: TypeAlias = Sequence[str] | None
-Endpoint: TypeAlias = tuple[str, int]
+type Hosts = Sequence[str] | None
+type Endpoint = tuple[str, int]
 
 WEB_PORTS = (80, 443)
 _DEFAULT_PORTS = {**egress.PORTS, "nats": 4222}

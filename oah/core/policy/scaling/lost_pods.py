@@ -95,5 +95,5 @@ def read_detail(detail: Mapping[str, Any], now: datetime, *, max_age: timedelta 
         )
         losses = Losses(pods, str(stored["namespace"]), fill_maximum=bool(stored["fill_maximum"]))
         return losses if now.timestamp() - stored["seen_at"] < max_age.total_seconds() else None
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None

@@ -11,7 +11,6 @@ from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import Enum, auto
-from typing import TypeAlias
 
 from oah.core.policy.sessions.exec_pools import is_exec_pool
 
@@ -42,7 +41,7 @@ class Forever:
     """The lifetime of `oah up`. Its own workers serve the shared pools."""
 
 
-Lifetime: TypeAlias = WithCommand | WhileUsed | Forever
+type Lifetime = WithCommand | WhileUsed | Forever
 
 OPEN = WhileUsed(idle=timedelta(hours=1), serves_all=True)
 """The lifetime after `oah console` or `oah run submit`. A server cannot see whether the console is still in use."""

@@ -58,7 +58,7 @@ class Mark:
         try:
             fields = json.loads(data)
             return cls(database=fields["database"], seen_at=fields["seen_at"], has_strangers=fields["has_strangers"])
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             return cls(has_strangers=True)
 
 

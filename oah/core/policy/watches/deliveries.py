@@ -42,7 +42,7 @@ def parse_delivery(body: bytes) -> Delivery:
     """Read a delivery of GitHub, Gitea, Forgejo or GitLab."""
     try:
         document = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return Delivery()
     project = _read_number(document, "repository.id", "project.id", "project_id")
     ref = _read_text(document, "ref") if _read_text(document, "after") else None

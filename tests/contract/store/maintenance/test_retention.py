@@ -337,7 +337,7 @@ def test_concurrent_requeue_and_prune_have_one_winner(store_driver: StoreDriver,
 def _requeue(store_driver: StoreDriver, run: str) -> bool:
     try:
         store_driver.store.requeues.requeue(RunId(run), None, by="ops")
-    except (NotFound, Conflict):
+    except NotFound, Conflict:
         return False
     return True
 

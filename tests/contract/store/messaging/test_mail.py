@@ -6,7 +6,6 @@ import random
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
-from typing import TypeVar
 
 import pytest
 from sqlalchemy import Connection
@@ -21,7 +20,6 @@ from oah.ports.store.messaging.mailboxes import MailboxHead, SendReceipt, Waterm
 from tests.support.harnesses.mail_driver import MINUTE, SECOND, MailDriver
 from tests.support.harnesses.store_driver import StoreDriver
 
-T = TypeVar("T")
 U, C, N = Priority.URGENT, Priority.CRITICAL, Priority.NORMAL
 
 
@@ -165,7 +163,7 @@ def test_mailbox_is_usable_just_before_expiry(mail: MailDriver) -> None:
     box = mail.box("a.b", ttl=MINUTE)
     seq = mail.send("x", to="a.b").seq or 0
 
-    def still(ask: Callable[[], T]) -> T:
+    def still[T](ask: Callable[[], T]) -> T:
         mail.ends_in("mailboxes", 10 * SECOND)
         return ask()
 

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import IO, Any, TypeVar, cast
+from typing import IO, Any, cast
 
 from oah.adapters.agents.host.sandbox import file_server, network
 from oah.adapters.agents.host.sandbox.launcher import FILE_SERVER
@@ -24,8 +24,6 @@ from oah.adapters.agents.host.sandbox.launcher_pool import Command, get_shared_p
 from oah.files.confined import Directory
 from oah.files.operations import Descriptor, Owner
 from oah.ports.sandbox import Confinement
-
-T = TypeVar("T")
 
 _REUSE_SECONDS = 30
 """A sandboxed file server is replaced after this time, so that it follows changes of the sandbox's rules."""
@@ -55,7 +53,7 @@ class SandboxedCalls:
         self._lock = threading.Lock()
         self._server: _Server | None = None
 
-    def call(self, operation: Callable[..., T], *arguments: object) -> T:
+    def call[T](self, operation: Callable[..., T], *arguments: object) -> T:
         """Return an operation's result. Raises its OSError, or TimeoutError at the deadline."""
         with self._lock:
             if self._server is not None and self._server.is_fresh:
@@ -87,7 +85,7 @@ class ChosenDirectory(Directory):
 
     calls: SandboxedCalls = field(compare=False)
 
-    def call(self, operation: Callable[..., T], *arguments: object) -> T:
+    def call[T](self, operation: Callable[..., T], *arguments: object) -> T:
         return self.calls.call(operation, str(self.root), *arguments)
 
 

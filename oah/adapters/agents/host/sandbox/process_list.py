@@ -76,7 +76,7 @@ def reap_inits() -> bool:
             is_init = len(status[b"NSpid:"]) > 1 and status[b"NSpid:"][-1] == b"1"
             if is_init and int(status[b"PPid:"][0]) == os.getpid():
                 is_done &= os.waitpid(int(name), os.WNOHANG)[0] != 0
-        except (OSError, KeyError, ValueError):
+        except OSError, KeyError, ValueError:
             continue
     return is_done
 

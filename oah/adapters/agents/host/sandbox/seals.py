@@ -20,7 +20,7 @@ def seal_directories(rules: dict[str, str]) -> None:
     for directory in sorted({os.path.dirname(path) for path in sealed}):
         try:
             original = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             continue  # It is missing, or belongs to a user who keeps it from this one.
         status = os.fstat(original)
         call("mount", b"oah", os.fsencode(directory), b"tmpfs", 0, b"mode=%o" % stat.S_IMODE(status.st_mode))

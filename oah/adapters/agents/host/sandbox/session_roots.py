@@ -183,7 +183,7 @@ def open_exact(path: str) -> int | None:
     """Open a resolved path with O_PATH. Return None if it is unreachable or now leads through another link."""
     try:
         descriptor = os.open(path, os.O_PATH)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return None
     if usual_path(os.readlink(f"/proc/self/fd/{descriptor}")) == path:
         return descriptor
