@@ -104,6 +104,16 @@ def test_requeued_script_does_not_bring_back_a_commit_that_a_person_removed(worl
     assert (row(world)["state"], shop.files(NAME)) == ("open", {"version", "log"})
 
 
+def test_script_that_is_asked_to_continue_repeats_with_a_warning(world, tmp_path):
+    world.add("shop")
+    world.start(f"echo 1 >> {tmp_path}/log; false")
+    failed = row(world)["run_id"]
+    world.client.requeue(failed, start="continue")
+    world.settle()
+    warnings = world.client.run(failed)["warnings"]
+    assert ((tmp_path / "log").read_text(), sum("could not continue" in each for each in warnings)) == ("1\n1\n", 1)
+
+
 def test_plain_requeue_does_not_repeat_a_script_that_has_pushed(world):
     shop = world.add("shop")
     world.forge.forbidden = "/pulls"
