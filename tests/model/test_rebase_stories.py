@@ -54,6 +54,16 @@ STORIES = {
         f"{REBASE}; sed -i '/^a5$/a one' a; sed -i '/^a15$/a use' a",
         "one use",
     ),
+    "removed in a commit, dropped by the agent, written again": Story(
+        [
+            Turn(f"echo x >> b; {ONE}"),
+            f"{COMMIT}; sed -i /^one/d a; {COMMIT}",
+            Turn(f"sed -i /^one/d a; echo f > f; {COMMIT}"),
+            COMMIT,
+        ],
+        f"{REBASE}; sed -i '/^a5$/a one' a",
+        "one f",
+    ),
     "removed in a commit, other line there": Story(
         [Turn(f"echo x >> b; {ONE}"), f"{COMMIT}; sed -i /^one/d a; {COMMIT}", Turn(f"echo f > f; {COMMIT}"), COMMIT],
         f"{REBASE}; sed -i '/^a5$/a uno' a",
