@@ -256,7 +256,7 @@ def test_agents_are_found_on_the_users_path(start, tmp_path):
 
 @pytest.mark.parametrize(
     "patch",
-    ["vars(os).pop('pidfd_open', None)", "def refuse(pid): raise OSError(38, 'no')\nos.pidfd_open = refuse"],
+    ["vars(os).pop('pidfd_open', None)", "def refuse(*_): raise OSError(38, 'no')\nos.pidfd_open = refuse"],
     ids=["missing-in-python", "missing-in-kernel"],
 )
 def test_workers_run_without_pidfd_open(start, tmp_path, patch):
@@ -266,7 +266,9 @@ def test_workers_run_without_pidfd_open(start, tmp_path, patch):
 
 
 def test_up_is_not_ready_while_workers_crash(start, tmp_path):
-    (tmp_path / "sitecustomize.py").write_text("import os\nos.pidfd_open = None\n")
+    (tmp_path / "sitecustomize.py").write_text(
+        "import os\ndef fail(*_): raise OSError(22, 'no')\nos.pidfd_open = fail\n"
+    )
     up = start("--workers", "1", env={"PYTHONPATH": str(tmp_path)})
     assert up.process.wait(180) != 0
     up.wait_for("worker-1 failed to start")

@@ -151,7 +151,8 @@ class ChangeWorld:
         return RetentionPruner(*ports, RetentionRules(), windows=None, clock=resources.clock)()[RetentionKind.RUNS]
 
     def execute(self, statement):
-        with closing(sqlite3.connect(self.site.database_url.removeprefix("sqlite:///"), 60)) as connection, connection:
+        path = self.site.database_url.removeprefix("sqlite:///")
+        with closing(sqlite3.connect(path, timeout=60)) as connection, connection:
             connection.execute(statement)
 
     def oah(self, *words, code=0, answer=""):
