@@ -107,8 +107,17 @@ def _be_init(last_pid: int) -> None:
             pass
         prctl(PR_SET_DUMPABLE, 0)  # This is a copy of the parent's memory.
         signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-        os.closerange(0, 2**31 - 1)
+        _close_descriptors()
         while True:
             signal.pause()
     finally:
         os._exit(1)
+
+
+def _close_descriptors() -> None:
+    """Close the open descriptors. Without `close_range`, Python makes a system call for every number in a range."""
+    for name in os.listdir("/proc/self/fd"):
+        try:
+            os.close(int(name))
+        except OSError:
+            pass  # It belonged to the listing itself.
