@@ -516,6 +516,14 @@ groups:
           summary: "Session {{ $labels.culprit }} is in a chain of agents that keep waking each other"
           runbook_url: docs/how-to/runbooks.md#oahwakechain
           dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+      - alert: OahFilesNotDeleted
+        expr: oah:problems{kind="undeleted_files"}
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Worker {{ $labels.culprit }} cannot delete a session's files; oah doctor names them"
+          runbook_url: docs/how-to/runbooks.md#oahfilesnotdeleted
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahPodLost
         expr: oah:problems{kind="lost_pod", cause!="leaving"}
         for: 5m

@@ -37,6 +37,7 @@ _PROBLEM_TEXTS = {
     "no_leader": "No controller leads",
     "stalled_schedule": "A schedule produces no runs",
     "wake_chain": "Sessions keep waking each other",
+    "undeleted_files": "A session's files cannot be deleted",
     "unknown": "Unknown: no leader reports problems",
 }
 

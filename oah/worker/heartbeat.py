@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from oah.core.model.fleet.cordon import Cordon
-from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
+from oah.core.model.fleet.worker import MAX_UNDELETED, WorkerReport, WorkerState, WorkerUse
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slot_scaler import SlotScaler
 from oah.worker.context import WorkerContext
@@ -21,6 +21,7 @@ def send_heartbeat(
     suspects: int,
     cleared: int,
     steady_for: timedelta,
+    undeleted: tuple[str, ...],
     parked: int,
     cordoned: bool,
     cordon: Cordon | None,
@@ -98,6 +99,7 @@ def send_heartbeat(
         suspects=suspects,
         cleared=cleared,
         steady_for=steady_for,
+        undeleted=undeleted[:MAX_UNDELETED],
         use=context.serving.use,
         protection=context.protection,
     )

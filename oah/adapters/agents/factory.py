@@ -14,6 +14,7 @@ from oah.core.dialogue.config.profile import Kind, Profile
 from oah.core.policy.sessions.agent_options import require_support
 from oah.core.policy.sessions.project_config import require_source
 from oah.errors import NotFound
+from oah.files.trees import discard
 from oah.ports.agent import AgentSpec
 
 if TYPE_CHECKING:
@@ -61,8 +62,9 @@ class PtyAgentFactory:
 
     def prepare(self) -> None:
         """Remove scratch directories left by earlier worker processes. The caller must hold the worker name's lock."""
-        shutil.rmtree(self._context.scratch_root, ignore_errors=True)
-        self._context.scratch_root.mkdir(parents=True, mode=0o700)
+        self._context.scratch_root.mkdir(parents=True, mode=0o700, exist_ok=True)
+        for directory in self._context.scratch_root.iterdir():
+            discard(directory)
 
     def profiles(self) -> tuple[str, ...]:
         return tuple(sorted(self._profiles))

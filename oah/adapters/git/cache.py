@@ -6,7 +6,6 @@ import contextlib
 import hashlib
 import os
 import re
-import shutil
 import tempfile
 import time
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ from pathlib import Path
 
 from oah.adapters.git.transport import GitTransport
 from oah.errors import AgentError
-from oah.files import locks
+from oah.files import locks, trees
 from oah.ports.repositories import StoredHistory
 
 _UNUSED_SECONDS = 7 * 24 * 3600
@@ -59,7 +58,7 @@ class RepositoryCache:
             except AgentError as error:
                 if error.code != "repository_failed":
                     raise
-                shutil.rmtree(self.path)  # A crash may have damaged it.
+                trees.remove(self.path)  # A crash may have damaged it.
                 self._fetch(head, None)
 
     def is_empty(self) -> bool:
@@ -156,4 +155,4 @@ def prune_caches(root: Path) -> None:
         with contextlib.suppress(OSError):
             for path in root.glob(pattern):
                 if time.time() - path.stat().st_mtime > seconds:
-                    shutil.rmtree(path, ignore_errors=True)
+                    trees.remove(path)

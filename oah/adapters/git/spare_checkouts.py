@@ -6,7 +6,6 @@ The git objects come from the worker's repository cache, or else from git packs 
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
@@ -19,6 +18,7 @@ from oah.adapters.git.transport import GitTransport
 from oah.core.model.repositories.repository import GitRepository
 from oah.core.policy.storage.spare_directories import SpareKey
 from oah.errors import AgentError
+from oah.files import trees
 from oah.ports.repositories import StoredHistory
 from oah.ports.spare_directories import Proceed
 
@@ -90,7 +90,7 @@ class GitSpareCheckouts:
         git.local(top, *places, "update-index", "-q", "--refresh")
         (top / ".git").mkdir()
         (repository / "index").rename(top / ".git/index")
-        shutil.rmtree(repository)
+        trees.remove(repository)
 
     def _open(self, key: SpareKey, private: Path, proceed: Proceed) -> GitTransport:
         return GitTransport(

@@ -13,6 +13,7 @@ import contextlib
 import json
 import logging
 import os
+import re
 import shutil
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, replace
@@ -21,10 +22,11 @@ from pathlib import Path
 
 from oah.adapters.git.command import BRANCH, GIT, git_environment
 from oah.adapters.git.user_config import read_user_config
-from oah.adapters.homes.layout import discard, mark_for_deletion, sidecar
+from oah.adapters.homes.layout import sidecar
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.storage.home import Worktree
 from oah.errors import AgentError
+from oah.files import trees
 from oah.files.atomic import write_atomic
 from oah.ports.sandbox import Sandbox
 from oah.ports.worktrees import WorktreeMetadata
@@ -44,6 +46,9 @@ _REMOVE_LOCKS = """
 find "$(git rev-parse --absolute-git-dir)" -name objects -prune -o -name '*.lock' -type f -exec rm -f {} +
 branch=$(git symbolic-ref -q HEAD) && rm -f "$(git rev-parse --git-path "$branch.lock")"
 """
+_STATUS = "git status --porcelain=v1 --untracked-files=normal --ignore-submodules=none 2>&1"
+"""Git succeeds although it cannot read a directory, so its warnings are needed too."""
+_CHANGE = re.compile(r"[ A-Z?]{1,2} ")
 _SHARE_KEYS = 'ln -sT ../../git-crypt "$(git rev-parse --absolute-git-dir)/git-crypt"'
 """git-crypt looks for its keys in a worktree's own git directory."""
 _SUBMODULE_COMMITS = """
@@ -105,7 +110,7 @@ class GitWorktrees:
         if not branch_exists and base is None:
             raise AgentError(f"{repo} has no commit {worktree.ref or 'HEAD'}", code="ref_missing")
         try:
-            shutil.rmtree(at, ignore_errors=True)  # partially created or empty
+            trees.discard(at)  # partially created or empty
             write_metadata(at, WorktreeMetadata(str(repo), branch, made=False))
             self._create(at, repo, common, branch, base)
             warnings = self._run_script(at, "populate_worktree", str(repo), self._read_ignore_rules(repo))
@@ -147,7 +152,7 @@ class GitWorktrees:
             warnings = self._run_script(at, "import_git", str(state.resolve()), metadata.branch)
         except (_GitFailed, AgentError, OSError) as error:
             self._roll_back(at, repo, None)
-            discard(state)
+            trees.discard(state)
             raise AgentError(f"cannot restore the worktree of {repo}: {error}", code="worktree_failed") from error
         write_metadata(at, replace(metadata, made=True))
         return warnings
@@ -190,7 +195,7 @@ class GitWorktrees:
 
         Git runs as the agents' user, which could empty the directory but not remove it.
         """
-        renamed = mark_for_deletion(at)
+        renamed = trees.move_to_trash(at)
         try:
             self._git(repo, "worktree", "remove", "-f", "-f", str(at))
         except _GitFailed:
@@ -254,7 +259,8 @@ class GitWorktrees:
             raise AgentError(f"cannot create a worktree of {repo}: {error}", code="worktree_failed") from error
 
     def _roll_back(self, at: Path, repo: Path, made: tuple[str, str] | None) -> None:
-        shutil.rmtree(at, ignore_errors=True)
+        with contextlib.suppress(OSError):
+            trees.discard(at)
         with contextlib.suppress(_GitFailed):
             self._git(repo, "worktree", "remove", "-f", "-f", str(at))
         if made is not None:
@@ -272,14 +278,18 @@ class GitWorktrees:
     def _remove_partial(self, at: Path, note: WorktreeMetadata | None) -> str | None:
         if note is None:
             return "it is not a worktree"
-        shutil.rmtree(at, ignore_errors=True)
+        with contextlib.suppress(OSError):
+            trees.discard(at)
         with contextlib.suppress(_GitFailed, OSError):
             self._git(Path(note.repo), "worktree", "remove", "-f", "-f", str(at))
         _metadata_path(at).unlink(missing_ok=True)
         return None
 
     def _find_unsaved_work(self, at: Path) -> str | None:
-        if self._git(at, "status", "--porcelain=v1", "--untracked-files=normal", "--ignore-submodules=none"):
+        status = self._run(at, ("/bin/sh", "-c", _STATUS)).splitlines()
+        if denied := [line for line in status if line.endswith(": Permission denied")]:
+            return f"git cannot read all of its files: {denied[0]}"
+        if any(map(_CHANGE.match, status)):
             return "there are changes that are not committed"
         if not self._find_lasting_refs(at, "HEAD"):
             return "there are commits that are not on any branch"
@@ -347,7 +357,7 @@ class GitWorktrees:
 def _swap_in(files: Path, at: Path) -> None:
     """Replace a new worktree's directory with `files`, keeping its link to the repository."""
     (at / ".git").rename(files / ".git")
-    discard(at)
+    trees.discard(at)
     files.rename(at)
 
 

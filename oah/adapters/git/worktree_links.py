@@ -7,7 +7,6 @@ worktrees. An agent can edit all of these files, so only links into the session'
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from collections.abc import Iterator
 from dataclasses import replace
@@ -15,6 +14,7 @@ from pathlib import Path
 
 from oah.adapters.git.worktree import GitWorktrees, write_metadata
 from oah.core.model.storage.path_moves import PathMoves
+from oah.files import trees
 from oah.files.atomic import write_atomic
 
 
@@ -39,7 +39,7 @@ def unregister_worktree(at: Path, moves: PathMoves) -> None:
     """Make the repository forget a worktree that is about to be deleted. Its branch stays. Raises OSError."""
     if (metadata := GitWorktrees().read_metadata(at)) is not None:
         for entry, _ in _list_entries(moves.apply(metadata.repo), at, moves):
-            shutil.rmtree(entry)
+            trees.remove(entry)
 
 
 def _list_entries(repository: str, at: Path, moves: PathMoves) -> Iterator[tuple[Path, Path]]:

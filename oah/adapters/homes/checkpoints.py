@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from oah.adapters.homes.config import HomeDirectories
-from oah.adapters.homes.layout import baseline_directory, discard, staging
+from oah.adapters.homes.layout import baseline_directory, staging
 from oah.adapters.homes.session_trees import SessionTrees
 from oah.adapters.homes.snapshots.format import (
     BASELINE,
@@ -35,6 +35,7 @@ from oah.core.model.storage.artifact import is_checkpoint_key
 from oah.core.model.storage.checkpoint import TurnPosition
 from oah.core.model.storage.home import HomeRules, SessionHome
 from oah.errors import OahError
+from oah.files.trees import discard
 
 log = logging.getLogger(__name__)
 _MAX_PASSES = 3

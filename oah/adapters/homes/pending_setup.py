@@ -17,9 +17,10 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from oah.adapters.homes.layout import discard, resolve_path, sidecar
+from oah.adapters.homes.layout import resolve_path, sidecar
 from oah.adapters.homes.snapshots.scan import walk_position
 from oah.adapters.homes.workdir.agent_user import AgentUser
+from oah.files import trees
 from oah.files.operations import is_directory
 
 
@@ -72,7 +73,7 @@ class PendingSetup:
         self._held.mkdir(mode=0o700)
         for number, path in enumerate(note.held):
             if is_directory(str(staged), path):
-                (staged / path).rename(self._held / str(number))
+                trees.move(staged / path, self._held / str(number))
         _copy_own_files(staged, self._copies, shared, user)
         self._listing.write_text(json.dumps(list(_list_paths(staged, skipped=()))), encoding="ascii")
         self._note.write_text(json.dumps(asdict(note)), encoding="ascii")
@@ -110,15 +111,14 @@ class PendingSetup:
 
     def discard(self) -> None:
         """Forget the setup. The snapshot has all files that were moved aside."""
-        discard(self._held)
+        trees.discard(self._held)
 
     def _delete_recreated(self, note: SetupNote, root: Path) -> None:
         """Delete the setup's files that the session did not have. An installer's own directories stay as they are."""
         known = {*json.loads(self._listing.read_text(encoding="ascii")), *note.lost}
         for path in _list_paths(root, skipped={*note.held, *note.unsaved}):
             if path not in known and not note.is_in_gap(path):
-                discard(root / path)
-                (root / path).unlink(missing_ok=True)
+                _delete(root / path)
 
     def _read(self) -> SetupNote | None:
         try:
@@ -155,14 +155,16 @@ def _put_back(source: Path, root: Path, path: str, installed: Collection[str]) -
     """Merge an entry into a directory. It replaces the new setup's entry unless it came from the cached setup."""
     target = root / path
     if not os.path.lexists(target):
-        source.rename(target)
-    elif stat.S_ISDIR(source.lstat().st_mode) and stat.S_ISDIR(mode := target.lstat().st_mode):
-        source.chmod(0o700)  # Some tools write-protect their packages.
-        target.chmod(mode | stat.S_IRWXU)
+        trees.move(source, target)
+    elif stat.S_ISDIR(source.lstat().st_mode) and stat.S_ISDIR(target.lstat().st_mode):
         for name in os.listdir(source):
             _put_back(source / name, root, f"{path}/{name}", installed)
-        target.chmod(mode)
     elif path not in installed:
-        discard(target)
-        target.unlink(missing_ok=True)
-        source.rename(target)
+        _delete(target)
+        trees.move(source, target)
+
+
+def _delete(path: Path) -> None:
+    """Free the name of a file or a directory, even if a setup has put another user's files there."""
+    trees.discard(path)
+    trees.remove(path)

@@ -15,6 +15,7 @@ from pathlib import Path
 from oah.adapters.homes.snapshots.scan import Entry, TreeTooLarge, compile_globs, is_git_lock, walk
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.storage.home import MOVES_FILE, HomeRules
+from oah.files import trees
 from oah.files.confined import Tree
 
 _WITHOUT_LOCKS = ("node_modules", ".venv", "objects")
@@ -32,7 +33,7 @@ def remove_git_locks(directory: Path) -> None:
     """Delete the locks that killed git processes have left in any repository below `directory`."""
     with contextlib.suppress(OSError, TreeTooLarge):
         for entry in filter(is_git_lock, walk(directory, names=_WITHOUT_LOCKS)):
-            os.unlink(entry.name, dir_fd=entry.parent)
+            trees.remove(entry.name, dir_fd=entry.parent)
 
 
 def relocate_references(
@@ -57,18 +58,16 @@ def relocate_references(
     starts = tuple(each and f"{each}/" for each in only)
     entries = walk(root, names=("node_modules", *unsearched))
     for entry in (each for each in entries if f"{each.path}/".startswith(starts)):
-        with contextlib.suppress(PermissionError):  # write-protected entries stay as they are
-            if stat.S_ISLNK(entry.status.st_mode):
-                path = root / entry.path
-                target = os.readlink(bytes(path))
-                if old_paths.match(target):
-                    path.unlink()
-                    os.symlink(relocated(target), path)
-                    user.give_link(str(path))
-            elif _records_paths(root, entry):
-                content = (root / entry.path).read_bytes()
-                if b"\0" not in content and old_paths.search(content):
-                    (root / entry.path).write_bytes(relocated(content))
+        path = root / entry.path
+        if stat.S_ISLNK(entry.status.st_mode):
+            target = os.readlink(bytes(path))
+            if old_paths.match(target):
+                trees.relink(path, relocated(target))
+                user.give_link(str(path))
+        elif _records_paths(root, entry):
+            content = path.read_bytes()
+            if b"\0" not in content and old_paths.search(content):
+                trees.rewrite(path, relocated(content))
 
 
 def _records_paths(root: Path, entry: Entry) -> bool:
@@ -93,7 +92,7 @@ def relocate_home(home: Path, moves: Mapping[str, str], rules: HomeRules) -> Non
     for name, mode in reversed(entries):
         path = home / name
         if stat.S_ISREG(mode) and any(fnmatchcase(name, pattern) for pattern in rules.rebuilt):
-            path.unlink()
+            trees.remove(path)
         elif any(
             fnmatchcase(name, each) and name.count("/") == each.count("/") for each in (".gitconfig", *rules.relocate)
         ):
@@ -120,10 +119,12 @@ def _record_moves(home: Path, moves: Mapping[str, str]) -> None:
 def _relocate(path: Path, mode: int, moves: Mapping[str, str]) -> None:
     for old, new in moves.items():
         if stat.S_ISREG(mode):
-            path.write_bytes(os.fsencode(_replace(os.fsdecode(path.read_bytes()), old, new)))
+            trees.rewrite(path, os.fsencode(_replace(os.fsdecode(path.read_bytes()), old, new)))
         elif stat.S_ISDIR(mode):
             renamed = path.with_name(_replace(path.name, _slug(old), _slug(new)))
-            path = path if os.path.lexists(renamed) else path.rename(renamed)
+            if not os.path.lexists(renamed):
+                trees.move(path, renamed)
+                path = renamed
 
 
 def _replace(text: str, old: str, new: str) -> str:

@@ -25,7 +25,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.homes.layout import discard, resolve_path, staging
+from oah.adapters.homes.layout import resolve_path, staging
 from oah.adapters.homes.setup_entries import SetupEntry, list_entries
 from oah.adapters.homes.snapshots import overlay
 from oah.adapters.homes.snapshots.format import HOME, WORK, Snapshot, SnapshotDamaged
@@ -42,6 +42,7 @@ from oah.core.policy.storage import setup_cache as policy
 from oah.core.policy.storage import shared_bases
 from oah.core.policy.storage.uv_builds import find_outdating_change
 from oah.errors import AgentError, Unavailable
+from oah.files.trees import discard, move
 from oah.ports.blobs import Blobs
 from oah.ports.clone import CloneSetup, CloneState, ReportAdditions
 from oah.ports.homes import PreparedHome
@@ -325,8 +326,8 @@ class BlobSetupCache:
         earlier = self.clone.read_state().config if config else {}
         with contextlib.ExitStack() as undo:
             for source, target in renames:
-                source.rename(target)
-                undo.callback(target.rename, source)
+                move(source, target)
+                undo.callback(move, target, source)
             for name, values in config.items():
                 undo.callback(self.clone.configure, name, earlier.get(name, []))
                 self.clone.configure(name, values)

@@ -10,12 +10,10 @@ import contextlib
 import logging
 import os
 import secrets
-import sys
 import threading
 from pathlib import Path
 
-from oah.adapters.homes.layout import remove_tree
-from oah.files import locks
+from oah.files import locks, trees
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +55,7 @@ class SpareStorage:
         with self._sweep_lock:
             try:
                 for path in self._list_garbage():
-                    remove_tree(path, sys.maxsize)
+                    trees.remove(path)
             except OSError as error:
                 log.warning("cannot delete a spare directory in %s: %s", self._root, error)
                 return False

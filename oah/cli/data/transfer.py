@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import errno
-import os
 import subprocess
-import sys
 from pathlib import Path
+
+from oah.files import trees
 
 
 def move_directory(source: Path, target: Path) -> None:
@@ -15,7 +15,7 @@ def move_directory(source: Path, target: Path) -> None:
     Between file systems, the source is removed only after its complete copy is on disk under the target's name.
     """
     try:
-        source.rename(target)
+        trees.move(source, target)
     except OSError as error:
         if error.errno != errno.EXDEV:
             raise
@@ -32,10 +32,7 @@ def delete_directory(directory: Path) -> None:
 
 def remove_leftovers(directory: Path) -> None:
     """Delete the remains of an interrupted copy to this path, or of its deletion. Raises OSError."""
-    if os.path.isdir(_scratch_path(directory)):
-        from oah.adapters.homes.layout import remove_tree
-
-        remove_tree(_scratch_path(directory), sys.maxsize)
+    trees.remove(_scratch_path(directory))
 
 
 def _copy(source: Path, target: Path) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from oah.adapters.git.apply import JOURNAL, OBJECTS, RECORDS
 from oah.cli.repositories.local_checkout import run_git
 from oah.errors import Conflict
-from oah.files import journal
+from oah.files import journal, trees
 
 
 def find_record_directories(checkouts: Iterable[Path]) -> list[Path]:
@@ -40,7 +40,7 @@ def forget_applies(checkouts: Iterable[Path], ids: Collection[str], *, keeps_und
             for label in journal.list_labels(str(directory / JOURNAL)).intersection(ids):
                 journal.forget(str(directory / JOURNAL), label, keeps_undo=keeps_undo)
             for objects in (each for each in directory.glob(f"{OBJECTS}/*") if each.name in ids):
-                shutil.rmtree(objects)
+                trees.remove(objects)
             # Releases up to 0.9.0 kept several files for each session.
             for path in (each for each in directory.glob("*.*") if each.stem.removesuffix("-unapplied") in ids):
                 path.unlink()

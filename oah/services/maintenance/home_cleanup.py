@@ -39,7 +39,6 @@ class HomeCleanup:
         """Return the number of sessions cleaned up. After `Unavailable`, the next pass moves on to other sessions."""
         if self.age is None:
             return 0
-        self.at.empty_trash()
         total = 0
         while found := self.at.next_batch(self.window):
             removed = self._remove_expired(found, self.age)
@@ -93,5 +92,4 @@ class ErasedHomeCleanup:
             self.telemetry.count("oah_pruned_total", len(removed), what="directories")
         if removed == erased:
             self._handled = latest
-        self.at.empty_trash()
         return len(removed)

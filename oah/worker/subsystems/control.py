@@ -51,7 +51,7 @@ class Control:
         self._shared = shared
         self._capacity = capacity
         self._dispatch = dispatch
-        self._hooks = execution.hooks
+        self._execution = execution
         self._started_at = context.clock.now()
         self._is_shutdown_recorded = False
         signals, table, slots, waiting = shared.signals, shared.table, capacity.slots, shared.waiting
@@ -159,6 +159,7 @@ class Control:
             suspects=shared.table.suspects,
             cleared=shared.table.cleared,
             steady_for=self._steadiness.measure(),
+            undeleted=self._execution.undeleted,
             parked=len(shared.warm_agents) + len(shared.waiting),
             cordoned=shared.intake.cordoned,
             cordon=self.cordons.stored,
@@ -177,7 +178,7 @@ class Control:
         ordered = (self._record_shutdown, self.report, self.commands, self.cordons, self._dispatch.rollout)
         with contextlib.ExitStack() as steps:
             if not self._shared.lifecycle.is_leaving:
-                steps.callback(self._hooks.take_owed)
+                steps.callback(self._execution.hooks.take_owed)
             for step in reversed(ordered):
                 steps.callback(step)
 

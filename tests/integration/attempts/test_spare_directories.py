@@ -419,7 +419,7 @@ def test_spare_from_before_a_pods_restart_is_gone_too(served):
     served.await_builds(1)
     pod.stop()
     settings = {"worker": {"single_use": True, "spare_directories": False}}
-    site.start_worker(pod.disk.name, settings=settings, cleanup=lambda: None)
+    site.start_worker(pod.disk.name, settings=settings, cleanup=list)
     site.open_session()
     site.agent.will(lambda _: seen.extend(pod.disk.glob("work/**/app")))
     assert (site.run()["code"], seen) == (None, [])
@@ -437,13 +437,13 @@ def test_pod_ends_its_build_for_another_session(served):
 
 
 def test_pod_that_cannot_delete_its_spare_starts_no_program(served, monkeypatch):
-    def fail(path, budget):
+    def fail(path):
         raise OSError(errno.EIO, os.strerror(errno.EIO))
 
     site = served.site
     served.start_pod()
     served.await_builds(1)
-    monkeypatch.setattr(spare_storage, "remove_tree", fail)
+    monkeypatch.setattr(spare_storage, "trees", SimpleNamespace(remove=fail))
     programs = len(site.agent.programs)
     site.open_session()
     assert (site.run()["code"], len(site.agent.programs)) == ("home_unavailable", programs)

@@ -247,3 +247,25 @@ def test_lfs_patches_carry_content_and_apply_in_order(tmp_path):
         assert summary.files == 1
         git(copy, "apply", stdin=changes.blobs.get(summary.blob))
         assert contents(copy) == contents(repo)
+
+
+@pytest.mark.parametrize("mode", ["111", "644", "000"])
+@pytest.mark.parametrize("work", ["new/file", "tracked/file", "tracked/new"])
+def test_directory_that_git_cannot_read_is_named_and_hides_no_other_edit(tmp_path, work, mode):
+    repo = create_repository(tmp_path / "repo", FILES | {"tracked/file": b"old\n"})
+    changes, directory = tracker(tmp_path / "data"), Path(work).parent.name
+    baseline = begin(changes, repo)
+    script = f"echo two > a.txt; mkdir -p {directory}; echo hidden-work > {work}; chmod {mode} {directory}"
+    subprocess.run(["sh", "-ec", script], cwd=repo, check=True)
+    summary = baseline.diff()
+    patch = changes.blobs.get(summary.blob).decode()
+    assert "+two" in patch and "deleted file" not in patch
+    assert "+hidden-work" in patch or f"{directory}/" in summary.warning  # Root reads it.
+
+
+def test_ignored_directory_that_git_cannot_read_gives_no_warning(tmp_path):
+    repo, changes = create_repository(tmp_path / "repo", FILES), tracker(tmp_path / "data")
+    baseline = begin(changes, repo)
+    subprocess.run(["sh", "-ec", "echo new > new; mkdir -m 0 data.log"], cwd=repo, check=True)
+    summary = baseline.diff()
+    assert (summary.files, summary.warning) == (1, None)

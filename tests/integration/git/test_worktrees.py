@@ -167,6 +167,21 @@ def test_removal_preserves_uncommitted_and_unmerged_work(trees: GitWorktrees, re
     assert git(repo, "worktree", "list", "--porcelain").count("worktree ") == 1
 
 
+@pytest.mark.parametrize("mode", [0o111, 0o644, 0o000], ids=oct)
+@pytest.mark.parametrize("is_tracked", [False, True])
+def test_removal_keeps_work_that_git_cannot_read(trees, repo, tmp_path, mode, is_tracked):
+    at = tmp_path / "ses_1"
+    trees.ensure(at, "ses_1", Worktree(repo=str(repo)))
+    (at / "hidden").mkdir()
+    if is_tracked:
+        commit(at, "hidden/work")
+    (at / "hidden/work").write_text("not committed")
+    (at / "hidden").chmod(mode)
+    assert trees.remove(at) is not None
+    (at / "hidden").chmod(0o755)
+    assert (at / "hidden/work").read_text() == "not committed"
+
+
 @pytest.fixture
 def passable() -> Iterator[Path]:
     """Yield a directory that every user can traverse."""
@@ -248,8 +263,7 @@ def test_cleanup_removes_only_session_directories(tmp_path: Path) -> None:
     assert (elsewhere / "ses_3" / "file").exists()
 
 
-def test_large_tree_is_removed_in_bounded_passes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("oah.adapters.homes.cleanup.MAX_REMOVALS_PER_PASS", 100)
+def test_large_tree_is_removed_in_bounded_passes(tmp_path: Path) -> None:
     home = tmp_path / "homes" / "ws" / "ses_1"
     home.mkdir(parents=True)
     before = os.getcwd()
@@ -265,10 +279,10 @@ def test_large_tree_is_removed_in_bounded_passes(tmp_path: Path, monkeypatch: py
     at = DirectoryCleanup(tmp_path / "homes", tmp_path / "work", GitWorktrees())
     scan_session_ids(at)
     assert at.remove(SessionId("ses_1"))
-    at.empty_trash()
+    at.empty_trash(100)
     assert os.listdir(tmp_path / "homes" / "ws")
     for _ in range(10):
-        at.empty_trash()
+        at.empty_trash(100)
     assert os.listdir(tmp_path / "homes" / "ws") == []
 
 

@@ -135,10 +135,21 @@ restore_state() {
   [ "$(stage_privately && g write-tree)" = "$(g rev-parse "$3^{tree}")" ] || { echo 'some files still differ' >&2; exit 1; }
 }
 
+# Run a command while the write-protected directories are writable. Git cannot delete or replace a file in one.
+despite_modes() (
+  find . -path ./.git -prune -o -type d ! -perm -u+w -user "$(id -u)" -print0 -exec chmod u+w {} + > .git/oah-protected 2>/dev/null
+  ("$@")
+  result=$?
+  # shellcheck disable=SC2016 # The inner shell expands it.
+  xargs -0 sh -c 'for each; do [ -L "$each" ] || [ ! -d "$each" ] || chmod u-w "$each"; done' sh < .git/oah-protected
+  rm -f .git/oah-protected
+  return $result
+)
+
 # Return branch $1 to the state that `mark_script_start` has recorded. List the ignored paths.
 rewind_script() {
   start=$(g rev-parse --verify refs/oah/script-start) && copy_sync_refs -before-script '' || exit
-  restore_state "$1" "$start^1" "$start" "$start^2"
+  despite_modes restore_state "$1" "$start^1" "$start" "$start^2" || exit
   g ls-files -oiz --exclude-standard --directory
 }
 
@@ -146,7 +157,7 @@ rewind_script() {
 discard_unpublished() {
   published=$(g rev-parse -q --verify "$SYNCED_REF") && [ "$published" != "$(g rev-parse -q --verify "$RETIRED_REF")" ] ||
     published=$(g rev-parse --verify "$BASE_REF") || exit
-  restore_state "$1" "$published" "$published" "$published"
+  despite_modes restore_state "$1" "$published" "$published" "$published"
 }
 
 # List the files of tree $1 that the directory lacks.

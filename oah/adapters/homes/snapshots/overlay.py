@@ -26,6 +26,7 @@ from oah.adapters.homes.snapshots.stored_index import Signer, read_unsigned_part
 from oah.adapters.homes.snapshots.writer import save_tree
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.policy.storage.setup_cache import list_untouched
+from oah.files import trees
 from oah.ports.spare_directories import Proceed
 
 
@@ -121,16 +122,12 @@ def relocate(root: Path, paths: Collection[str], moves: Mapping[bytes, bytes], u
             raise SnapshotDamaged(f"the path {path} leads out of the snapshot")
         status = path.lstat()
         if stat.S_ISLNK(status.st_mode):
-            target = pattern.sub(lambda found: moves[found[0]], os.readlink(bytes(path)))
-            path.unlink()
-            os.symlink(target, path)
+            trees.relink(path, pattern.sub(lambda found: moves[found[0]], os.readlink(bytes(path))))
             user.give_link(str(path))
             continue
-        path.chmod(0o600)
-        with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as content:
+        with trees.open_for_update(path) as file, mmap.mmap(file, 0) as content:
             for start, end in [found.span() for found in pattern.finditer(content)]:
                 content[start:end] = moves[content[start:end]]
-        path.chmod(stat.S_IMODE(status.st_mode))
         os.utime(path, ns=(status.st_mtime_ns, status.st_mtime_ns))
 
 

@@ -10,11 +10,12 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from oah.adapters.homes.layout import discard, sidecar, trash_path
+from oah.adapters.homes.layout import sidecar
 from oah.adapters.homes.snapshots.format import Chunk, Node, Tree, hash_chunk
 from oah.adapters.homes.snapshots.index import NO_SIGNATURE, index_path, read_index, signature
 from oah.adapters.homes.snapshots.scan import Entry, TreeRules, TreeTooLarge, is_git_lock, read_chunks, walk
 from oah.adapters.homes.snapshots.store import SnapshotStore
+from oah.files import trees
 
 
 class SavedFiles:
@@ -43,30 +44,26 @@ class SavedFiles:
             return None
         if self.is_complete():
             index_path(self._directory).unlink(missing_ok=True)
-            discard(self._directory)
+            trees.discard(self._directory)
             return None
         parent = sidecar(self._directory, "kept")
         parent.mkdir(mode=0o700, exist_ok=True)
         kept = Path(tempfile.mkdtemp(prefix=time.strftime("%Y%m%dT%H%M%SZ-", time.gmtime()), dir=parent))
         index_path(self._directory).unlink(missing_ok=True)
-        self._directory.rename(kept)
+        trees.move(self._directory, kept)
         with contextlib.suppress(TreeTooLarge):
             self._delete_saved_files(kept)
         return kept
 
     def _delete_saved_files(self, root: Path) -> None:
         for entry in filter(self._is_saved, self._walk(root)):
-            with contextlib.suppress(OSError):
-                if not stat.S_ISDIR(entry.status.st_mode):
-                    os.unlink(entry.name, dir_fd=entry.parent)
-                elif entry.skipped:
-                    trash = trash_path(self._directory)
-                    os.rename(entry.name, trash, src_dir_fd=entry.parent)
-                    discard(trash)
+            if entry.skipped or not stat.S_ISDIR(entry.status.st_mode):
+                with contextlib.suppress(OSError):
+                    trees.remove(entry.name, dir_fd=entry.parent)
         for _, names, _, parent in os.fwalk(root, topdown=False):
             for name in names:
                 with contextlib.suppress(OSError):
-                    os.rmdir(name, dir_fd=parent)
+                    trees.remove_if_empty(name, dir_fd=parent)
 
     def _walk(self, root: Path) -> Iterator[Entry]:
         return walk(root, names=self._rules.exclude, paths=self._rules.ignore)

@@ -15,6 +15,9 @@ from oah.core.model.fleet.protection import Protection
 from oah.core.model.fleet.resources import SessionLoad
 from oah.core.model.ids import WorkerId, WorkspaceId
 
+MAX_UNDELETED = 10
+"""The most directories that one heartbeat names in `undeleted`."""
+
 
 class WorkerState(StrEnum):
     """The state of a worker. After starting, it alternates between idle and busy until it stops."""
@@ -146,6 +149,8 @@ class WorkerReport:
     """The profiles that have broken since the worker started. Without a healthy peer, it still serves them."""
     crowding: Crowding | None = None
     """While this is set, `limits` applies only to the workspaces that it names."""
+    undeleted: tuple[str, ...] = ()
+    """The directories of sessions that the worker has failed to delete. It keeps trying."""
 
     def for_workspace(self, workspace_id: WorkspaceId | None) -> WorkerReport:
         """Return the report with the limits that apply to one workspace."""

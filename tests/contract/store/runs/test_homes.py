@@ -84,9 +84,6 @@ class FakeHomes:
         self.old = old
         self.removed: list[SessionId] = []
 
-    def empty_trash(self) -> None:
-        pass
-
     def next_batch(self, limit: int) -> list[SessionDirectory]:
         return [SessionDirectory(S1, self.old), SessionDirectory(S2, self.old), SessionDirectory(GONE, self.old)][
             :limit

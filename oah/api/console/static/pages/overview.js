@@ -23,6 +23,7 @@ const PROBLEM_PAGES = {
   broken_worker: "fleet",
   worker_pressure: "fleet",
   lost_pod: "fleet",
+  undeleted_files: "fleet",
   no_workers: "fleet",
   failing_pool: "runs?status=failed,timed_out",
   silent_runs: "runs?status=running",
