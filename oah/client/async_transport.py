@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import httpx
 
 from oah.client.bridge import await_, run_bridged
-from oah.client.connections import Connect, ConnectionPool, Pools, SharedTransport
+from oah.client.connections import Connect, ConnectionPool, Pools, SharedTransport, list_proxies_with_tls
 from oah.client.patience import TIMEOUT_MESSAGE
 from oah.client.transport import Transport, WebSocket
 
@@ -27,7 +27,9 @@ class AsyncTransport(Transport):
 
     @staticmethod
     def _connect(custom: Any, verify: SSLContext, *, use_proxies: bool) -> httpx.Client:
-        bridged = _BridgedHttp(httpx.AsyncClient(transport=custom, verify=verify, trust_env=use_proxies))
+        proxies = list_proxies_with_tls() if use_proxies and custom is None else {}
+        mounts = {pattern: httpx.AsyncHTTPTransport(verify=verify, proxy=proxy) for pattern, proxy in proxies.items()}
+        bridged = _BridgedHttp(httpx.AsyncClient(transport=custom, verify=verify, trust_env=use_proxies, mounts=mounts))
         return httpx.Client(transport=bridged if custom is None else SharedTransport(bridged))
 
     def _build_pools(self, connect: Connect) -> Pools:

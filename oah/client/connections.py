@@ -16,6 +16,8 @@ from typing import Protocol
 
 import httpx
 
+from oah.tls import create_proxy_context, list_tls_proxies
+
 MAX_IDLE_CONNECTIONS = 20
 """The most idle connections that a pool keeps. Busy ones have no limit, because each concurrent `wait` holds one."""
 
@@ -123,3 +125,10 @@ class SharedTransport(httpx.BaseTransport):
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         """Pass the request on."""
         return self._transport.handle_request(request)
+
+
+def list_proxies_with_tls() -> dict[str, httpx.Proxy]:
+    """Return the environment's `https://` proxies by URL pattern, each with OAH's checks of its certificate."""
+    return {
+        pattern: httpx.Proxy(url, ssl_context=create_proxy_context(url)) for pattern, url in list_tls_proxies().items()
+    }

@@ -23,6 +23,7 @@ from oah.client.transport import Transport, error_from_response
 from oah.core import documents
 from oah.core.dialogue.frames import LONGEST_FRAME, SUBPROTOCOL, Frame, Note, decoded, encoded
 from oah.errors import InvalidRequest, Unavailable
+from oah.tls import create_client_context
 
 OPEN_TIMEOUT_SECONDS = 10.0
 ABNORMAL_CLOSURE = 1006
@@ -101,6 +102,7 @@ class Terminal:
                     additional_headers=api.identity_headers,
                     subprotocols=[SUBPROTOCOL],
                     compression=None,
+                    ssl=create_client_context() if scheme == "https" else None,
                     proxy=None if is_loopback(api.url) else True,
                     open_timeout=OPEN_TIMEOUT_SECONDS,
                     close_timeout=2,

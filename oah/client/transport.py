@@ -19,14 +19,14 @@ from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
-from ssl import SSLContext
+from ssl import PROTOCOL_TLS_CLIENT, SSLContext
 from typing import Any, Protocol, Self
 from uuid import UUID
 
 import httpx
 
 from oah import __version__
-from oah.client.connections import Connect, Pools, ProcessPools, SharedTransport
+from oah.client.connections import Connect, Pools, ProcessPools, SharedTransport, list_proxies_with_tls
 from oah.client.encoding import encode_body, encode_query
 from oah.client.endpoint import is_loopback, resolve_endpoint
 from oah.client.patience import Outage, get_budget
@@ -52,6 +52,7 @@ from oah.errors import (
     Unauthorized,
     Unavailable,
 )
+from oah.tls import create_client_context
 
 Json = dict[str, Any]
 
@@ -161,7 +162,8 @@ class Transport:
         if self.key:
             self._headers["authorization"] = f"Bearer {self.key}"
         # Plain HTTP skips the slow loading of CA certificates.
-        verify = httpx.create_ssl_context(verify=transport is None and not self.url.startswith("http:"))
+        needs_tls = transport is None and not self.url.startswith("http:")
+        verify = create_client_context() if needs_tls else SSLContext(PROTOCOL_TLS_CLIENT)
         connect = partial(self._connect, transport, verify, use_proxies=not is_loopback(self.url))
         try:
             connect()  # This reads the proxy variables, and opens no socket.
@@ -175,7 +177,9 @@ class Transport:
     @staticmethod
     def _connect(custom: Any, verify: SSLContext, *, use_proxies: bool) -> httpx.Client:
         transport = None if custom is None else SharedTransport(custom)
-        return httpx.Client(transport=transport, verify=verify, trust_env=use_proxies)
+        proxies = list_proxies_with_tls() if use_proxies and custom is None else {}
+        mounts = {pattern: httpx.HTTPTransport(verify=verify, proxy=proxy) for pattern, proxy in proxies.items()}
+        return httpx.Client(transport=transport, verify=verify, trust_env=use_proxies, mounts=mounts)
 
     def _build_pools(self, connect: Connect) -> Pools:
         return ProcessPools(connect, self._custom)

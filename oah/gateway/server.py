@@ -53,7 +53,7 @@ def tls_context(rules: GatewayConfig) -> ssl.SSLContext | None:
     """
     if rules.certificate is None:
         return None
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)  # noqa: TID251 - a server's context
     try:
         context.load_cert_chain(rules.certificate, rules.key)
     except (OSError, ssl.SSLError) as error:

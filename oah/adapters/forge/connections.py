@@ -18,6 +18,7 @@ import httpx
 
 from oah import __version__
 from oah.errors import AgentError
+from oah.tls import create_client_context, create_proxy_context
 
 _TIMEOUT_SECONDS = 30
 _HEADERS = {"Accept": "application/json", "Content-Type": "application/json", "User-Agent": f"oah/{__version__}"}
@@ -67,9 +68,11 @@ class Connections:
 def _create_client(scheme: str, host: str) -> httpx.Client:
     """Create the client for one origin. The proxy is chosen here, because httpx rejects IPv6 ranges in `NO_PROXY`."""
     proxy = None if proxy_bypass(host) else getproxies().get(scheme)
+    if proxy and "://" not in proxy:
+        proxy = f"http://{proxy}"
     transport = httpx.HTTPTransport(
         verify=_trust_like_git() if scheme == "https" else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
-        proxy=f"http://{proxy}" if proxy and "://" not in proxy else proxy,
+        proxy=httpx.Proxy(proxy, ssl_context=create_proxy_context(proxy)) if proxy else None,
     )
     no_cookies = CookieJar(DefaultCookiePolicy(allowed_domains=()))
     client = httpx.Client(transport=transport, cookies=no_cookies, headers=_HEADERS, timeout=_TIMEOUT_SECONDS)
@@ -78,8 +81,7 @@ def _create_client(scheme: str, host: str) -> httpx.Client:
 
 
 def _trust_like_git() -> ssl.SSLContext:
-    context = ssl.create_default_context()
-    context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    context = create_client_context()
     file = os.environ.get("GIT_SSL_CAINFO") or None
     directory = os.environ.get("GIT_SSL_CAPATH") or None
     if file or directory:

@@ -21,6 +21,7 @@ from oah.core.parsing.retry_after import parse_retry_after
 from oah.core.policy.isolation import egress
 from oah.errors import InvalidRequest
 from oah.ports.http import HttpFailure, HttpFault, HttpRequest, HttpResponse
+from oah.tls import create_client_context
 
 MAX_RETRY_AFTER = timedelta(days=1)
 MAX_ERROR_LENGTH = 500
@@ -84,7 +85,7 @@ class HttpCoreSender:
     def _ssl_context(self) -> ssl.SSLContext:
         with self._lock:
             if self._tls is None:
-                self._tls = httpcore.default_ssl_context()
+                self._tls = create_client_context()
             return self._tls
 
 

@@ -30,6 +30,7 @@ from oah.adapters.http.deadline import Deadline
 from oah.adapters.kubernetes.network import DeadlineTransport, choose_proxy
 from oah.core.parsing.retry_after import parse_retry_after
 from oah.errors import InvalidRequest, OahError, Unavailable
+from oah.tls import relax
 
 Document = dict[str, Any]
 
@@ -120,7 +121,7 @@ class KubernetesClient:
         try:
             config = _load_config(options)
             assert config is not None  # Without a default, `KubeConfig.get` raises instead.
-            tls = verify_cluster(config.cluster, config.user or User(), config.abs_file, trust_env=trust_env)
+            tls = relax(verify_cluster(config.cluster, config.user or User(), config.abs_file, trust_env=trust_env))
             proxy = choose_proxy(config.cluster.server, getproxies()) if trust_env else None
             self._client = Client(
                 config=config,

@@ -16,8 +16,14 @@ import httpcore2
 import httpx2
 
 from oah.adapters.http.deadline import Deadline, DeadlineBackend
+from oah.tls import create_proxy_context
 
 _KEEPALIVE_SECONDS = 5.0
+
+
+def _convert_proxy(proxy: httpx2.Proxy) -> httpcore2.Proxy:
+    url = str(proxy.url)
+    return httpcore2.Proxy(url, auth=proxy.raw_auth, ssl_context=create_proxy_context(url))
 
 
 class DeadlineTransport(httpx2.BaseTransport):
@@ -26,7 +32,7 @@ class DeadlineTransport(httpx2.BaseTransport):
     def __init__(self, deadline: Deadline, *, tls: ssl.SSLContext, proxy: httpx2.Proxy | None) -> None:
         self._pool = httpcore2.ConnectionPool(
             ssl_context=tls,
-            proxy=None if proxy is None else httpcore2.Proxy(str(proxy.url), auth=proxy.raw_auth),
+            proxy=None if proxy is None else _convert_proxy(proxy),
             max_connections=None,
             keepalive_expiry=_KEEPALIVE_SECONDS,
             network_backend=cast("httpcore2.NetworkBackend", DeadlineBackend(deadline, httpcore2)),

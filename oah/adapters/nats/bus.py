@@ -10,12 +10,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
+import ssl
 import threading
 from collections.abc import Coroutine, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any
+from typing import Any, override
 
 import nats.errors
 from nats.aio.client import Client
@@ -26,6 +27,7 @@ from oah.adapters.nats.url import NatsUrl
 from oah.core.model.messaging.bus import REQUEST_STREAM, RESPONSE_STREAM
 from oah.errors import Forbidden, PayloadTooLarge, Unavailable
 from oah.ports.bus import DEFAULT_STREAM_LIMITS, MAX_READ_ENTRIES, StreamEntry, StreamLimits, StreamState
+from oah.tls import create_client_context
 
 log = logging.getLogger(__name__)
 
@@ -40,13 +42,22 @@ def stream_name(stream: str) -> str:
     return f"{PREFIX}_{stream.replace('.', '_')}"
 
 
+class _Client(Client):
+    """Also has OAH's checks if the URL names no file. The option `tls` cannot do that, because it would demand TLS."""
+
+    @property
+    @override
+    def ssl_context(self) -> ssl.SSLContext:
+        return self.options.get("tls") or create_client_context()
+
+
 class NatsBusTransport:
     """A `BusTransport` that runs the asynchronous NATS client on its own thread."""
 
     def __init__(self, url: str, limits: StreamLimits = DEFAULT_STREAM_LIMITS) -> None:
         self._url = NatsUrl.parse(url)
         self._limits = limits._replace(size_bytes=self._url.stream_mib << 20) if self._url.stream_mib else limits
-        self._client = Client()
+        self._client = _Client()
         self._subscribed: set[str] = set()
         self._interrupted = False
         self._connecting = asyncio.Lock()
@@ -123,7 +134,7 @@ class NatsBusTransport:
     async def _connect(self) -> JetStreamContext:
         async with self._connecting:
             if not self._client.is_connected:
-                self._client = Client()
+                self._client = _Client()
                 self._subscribed.clear()
                 await self._client.connect(
                     **self._url.connect_options(),

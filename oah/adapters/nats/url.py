@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import logging
-import ssl
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from oah.errors import InvalidRequest
+from oah.tls import create_client_context
 
 log = logging.getLogger(__name__)
 
@@ -53,7 +53,7 @@ class NatsUrl:
         elif user:
             options.update(token=user)
         if self.files.keys() & {"ca", "cert"}:
-            options["tls"] = context = ssl.create_default_context(cafile=self.files.get("ca"))
+            options["tls"] = context = create_client_context(self.files.get("ca"))
             if "cert" in self.files:
                 context.load_cert_chain(self.files["cert"], self.files.get("key"))
         return options

@@ -18,6 +18,7 @@ from authlib.integrations.httpx_client import OAuth2Client
 
 from oah.errors import Unauthorized, Unavailable
 from oah.ports.identity import AuthorizationRequest
+from oah.tls import create_client_context
 
 MAX_CONCURRENT_CALLS = 8
 """Keeps a provider that hangs from taking the threads of requests with API keys."""
@@ -47,7 +48,7 @@ class OidcProvider:
         self._client_secret = client_secret
         self._scopes = scopes
         self._optional_scopes = ("profile", "groups") if needs_groups else ("profile",)
-        self._tls = httpx2.create_ssl_context()
+        self._tls = create_client_context()
         self._calls = threading.BoundedSemaphore(MAX_CONCURRENT_CALLS)
 
     def build_authorization_url(self, request: AuthorizationRequest, *, choose_account: bool) -> str:

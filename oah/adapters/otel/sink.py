@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import logging
+import ssl
 from collections.abc import Sequence
 from datetime import datetime
+from typing import Any, override
 
 import requests
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
@@ -16,6 +18,7 @@ from opentelemetry.trace import SpanContext, Status, StatusCode, TraceFlags
 
 from oah.core.model.runs.trace import Span
 from oah.errors import Unavailable
+from oah.tls import relax
 
 log = logging.getLogger(__name__)
 
@@ -27,6 +30,22 @@ TIMEOUT_SECONDS = 4
 """Shorter than the controller's shutdown grace period."""
 
 
+class _TlsAdapter(requests.adapters.HTTPAdapter):
+    """Connects with OAH's checks. The library still loads the CAs and the client's certificate."""
+
+    @override
+    def init_poolmanager(self, *arguments: Any, **options: Any) -> None:
+        super().init_poolmanager(*arguments, ssl_context=_create_empty_context(), **options)
+
+    @override
+    def proxy_manager_for(self, proxy: str, **options: Any) -> Any:
+        return super().proxy_manager_for(proxy, ssl_context=_create_empty_context(), **options)
+
+
+def _create_empty_context() -> ssl.SSLContext:
+    return relax(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+
+
 class OtlpSink:
     """`SpanSink` that takes headers, TLS options and resource attributes from the standard `OTEL_*` variables."""
 
@@ -34,6 +53,7 @@ class OtlpSink:
         url = endpoint and endpoint.rstrip("/").removesuffix("/v1/traces") + "/v1/traces"
         self._status = _NO_RESPONSE
         session = requests.Session()
+        session.mount("https://", _TlsAdapter())
         session.hooks["response"].append(self._record_status)
         self._exporter = OTLPSpanExporter(endpoint=url, timeout=TIMEOUT_SECONDS, session=session)
         defaults = Resource({"service.name": "oah", "service.version": version})

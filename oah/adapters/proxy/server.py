@@ -35,6 +35,7 @@ from oah.core.model.providers.prices import ModelPrices
 from oah.errors import AgentError
 from oah.ports.network import Gate
 from oah.ports.proxy import Refuse, Ticket, TicketOffice
+from oah.tls import create_client_context, list_tls_proxies
 
 log = logging.getLogger(__name__)
 
@@ -240,18 +241,18 @@ async def _listen(
 
 def _create_client(tls: ssl.SSLContext) -> httpx.AsyncClient:
     """Create a client that follows the worker's proxy variables. It keeps no cookies, because sessions share it."""
-    return httpx.AsyncClient(
-        verify=tls,
-        cookies=CookieJar(DefaultCookiePolicy(allowed_domains=())),
-        limits=httpx.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=30),
-    )
+    limits = httpx.Limits(max_connections=None, max_keepalive_connections=32, keepalive_expiry=30)
+    mounts = {
+        pattern: httpx.AsyncHTTPTransport(verify=tls, limits=limits, proxy=httpx.Proxy(url, ssl_context=tls))
+        for pattern, url in list_tls_proxies().items()
+    }
+    no_cookies = CookieJar(DefaultCookiePolicy(allowed_domains=()))
+    return httpx.AsyncClient(verify=tls, cookies=no_cookies, limits=limits, mounts=mounts)
 
 
 def _create_tls_context(ca_variables: Iterable[str]) -> ssl.SSLContext:
     """Create a TLS context that trusts the default CAs, and the CA files that these variables name."""
-    context = httpx.create_ssl_context()
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 refuses many company CAs that the programs accept.
-    context.load_default_certs()
+    context = create_client_context()
     for extra in filter(None, map(os.environ.get, ca_variables)):
         with suppress(FileNotFoundError):
             context.load_verify_locations(extra)

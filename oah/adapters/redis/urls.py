@@ -13,6 +13,7 @@ from redis import connection
 
 from oah.core.parsing.masking import mask_url
 from oah.errors import InvalidRequest
+from oah.tls import EXCLUDED_CHECKS
 
 Address = tuple[str, int]
 Topology = Literal["single", "sentinel", "cluster", "sharded"]
@@ -79,6 +80,8 @@ def parse_endpoint(url: str) -> UrlEndpoint:
     credentials = {name: settings.pop(f"sentinel_{name}", None) for name in names}
     connection_class = settings.pop("connection_class", connection.Connection)
     _check_options(address, connection_class, settings)
+    if connection_class is connection.SSLConnection:  # redis-py builds its own context.
+        settings["ssl_exclude_verify_flags"] = [*settings.get("ssl_exclude_verify_flags", ()), EXCLUDED_CHECKS]
     return UrlEndpoint(
         address,
         settings,

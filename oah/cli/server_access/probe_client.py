@@ -1,4 +1,4 @@
-"""Query a process's status endpoints, bypassing any configured proxy."""
+"""Query a process's status endpoints, bypassing any proxy, because they are internal to the deployment."""
 
 from __future__ import annotations
 
@@ -8,15 +8,14 @@ import urllib.request
 from typing import Any
 
 from oah.errors import Broken, Unavailable
-
-_DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-"""Opens URLs without a proxy. Status endpoints are internal to the deployment, so a proxy may not reach them."""
+from oah.tls import create_client_context
 
 
 def fetch_json(url: str, *, timeout: float, hint: str) -> Any:
     """Fetch a JSON document. Raises `Unavailable` if the request fails, or `Broken` if the body is not JSON."""
+    handlers = [urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=create_client_context())]
     try:
-        with _DIRECT.open(url, timeout=timeout) as response:
+        with urllib.request.build_opener(*handlers).open(url, timeout=timeout) as response:
             return json.loads(response.read())
     except (urllib.error.URLError, OSError) as error:
         reason = getattr(error, "reason", None) or error

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import socket
-import ssl
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -69,13 +68,15 @@ def _connect(host: str, port: int, settings: Settings, timeout: float) -> dict[s
 
 def _handshake(host: str, port: int, settings: Settings, timeout: float, credentials: dict[str, str]) -> dict[str, Any]:
     """Perform the NATS INFO, CONNECT, PING and PONG exchange. Raises `OSError` or `ValueError`."""
+    from oah.tls import create_client_context
+
     section = settings.gateway
     options = {"verbose": False, "pedantic": False, "lang": "oah", "version": "1", **credentials}
     with socket.create_connection((host, port), timeout) as plain:
         info = json.loads(_read_line(plain).removeprefix(b"INFO "))
         sock = plain
         if info.get("tls_required"):
-            sock = ssl.create_default_context(cafile=section.tls_certificate).wrap_socket(plain, server_hostname=host)
+            sock = create_client_context(section.tls_certificate).wrap_socket(plain, server_hostname=host)
         started_at = time.monotonic()
         sock.sendall(b"CONNECT " + json.dumps(options).encode() + b"\r\nPING\r\n")
         reply = _read_line(sock)
