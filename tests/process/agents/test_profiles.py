@@ -204,6 +204,30 @@ def test_python_evaluates_input_and_keeps_state(harness: Bench) -> None:
     assert harness.turn(agent, f"x = '{'y' * 900_000}'\nlen(x)").output == "900000\n"
 
 
+POOLS = """
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import Pool
+def power(n):
+    return n ** {exponent}
+if __name__ == "__main__":
+    with Pool(2) as pool:
+        print(pool.map_async(power, [1, 2, 3]).get(timeout=30))
+    with ProcessPoolExecutor(2) as executor:
+        print(list(executor.map(power, [1, 2, 3])))
+"""
+
+
+def test_process_pools_call_a_function_that_each_run_defines(harness: Bench) -> None:
+    agent = harness.open("python")
+    assert harness.turn(agent, POOLS.format(exponent=2)).output == "[1, 4, 9]\n" * 2
+    assert harness.turn(agent, POOLS.format(exponent=3)).output == "[1, 8, 27]\n" * 2
+
+
+def test_script_can_still_choose_its_start_method(harness: Bench) -> None:
+    source = "from multiprocessing import *\nset_start_method('spawn')\nget_start_method(), Pool(1).apply(abs, [-1])"
+    assert harness.turn(harness.open("python"), source).output == "('spawn', 1)\n"
+
+
 def test_an_exception_fails_the_run_and_not_the_interpreter(harness: Bench) -> None:
     agent = harness.open("python")
     result = harness.turn(agent, "x = 1\nx / 0")
