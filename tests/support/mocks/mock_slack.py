@@ -5,6 +5,7 @@ blocks, pages a thread, and keeps no `block_id` of a `markdown` block.
 """
 
 import json
+import math
 import threading
 import time
 import uuid
@@ -70,7 +71,7 @@ class MockSlack:
         self.acknowledged = set()
         self.accepts_sockets = True
         self._unacknowledged = {}
-        self._repeat_seconds = repeat_seconds
+        self.repeat_seconds = repeat_seconds
         self._sockets = []
         self._numbers = count(1)
         self._lock = threading.RLock()
@@ -192,6 +193,10 @@ class MockSlack:
         self._send({"type": "disconnect", "reason": "refresh_requested"})
         eventually(lambda: self._sockets and not set(before) & set(self._sockets), within=40, every=0.02)
 
+    def stop_repeating(self):
+        """Send each event only once. A slow bridge would otherwise refuse a repeat too, with a further message."""
+        self.repeat_seconds = math.inf
+
     def drop_sockets(self):
         for each in [*self._sockets]:
             each.close()
@@ -221,7 +226,7 @@ class MockSlack:
             with self._lock:
                 for name, (sent_at, payload) in [*self._unacknowledged.items()]:
                     envelope = {"type": "events_api", "envelope_id": name, "payload": payload, "retry_attempt": 1}
-                    if time.monotonic() - sent_at > self._repeat_seconds and self._send(envelope):
+                    if time.monotonic() - sent_at > self.repeat_seconds and self._send(envelope):
                         self._unacknowledged[name] = (time.monotonic(), payload)
 
     # The Web API
