@@ -29,7 +29,7 @@ def upgraded(request: pytest.FixtureRequest) -> Iterator[Upgraded]:
 def differences(path: str, old: Any, new: Any) -> Iterator[str]:
     """List the released values that changed. New fields are allowed."""
     if isinstance(old, dict) and isinstance(new, dict):
-        for field in old:
+        for field in old.keys() - {"counted_at"}:  # That is the time of the request.
             yield from differences(f"{path}.{field}", old[field], new.get(field, "<missing>"))
     elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
         for index, pair in enumerate(zip(old, new, strict=True)):

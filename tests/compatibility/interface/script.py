@@ -1,4 +1,4 @@
-"""A user's program for release 0.11.0, written from its manual.
+"""A user's program for release 0.12.0, written from its manual.
 
 `GIT_URL` names a private repository on a forge, and `GIT_TOKEN` may push to it.
 """
@@ -73,6 +73,25 @@ assert (fired["session_id"], client.output(fired["id"]).split()) == (rewound["id
 assert "echo first > log" in oah("session", "show", first["session_id"], "--conversation")
 assert client.erase(key=key)["schedules"] == [f"reminder-{unique}"]
 
+# A directory goes to a session and back with its executable bits and empty directories.
+Path("project/empty").mkdir(parents=True)
+Path("project/run").write_text("#!/bin/sh\necho ran\n")
+Path("project/run").chmod(0o755)
+session = client.create_session("shell")["id"]
+oah("session", "upload", session, "project")
+assert output(session, "project/run") == ["ran"]
+oah("session", "download", session, "project", "returned")
+assert os.access("returned/run", os.X_OK) and Path("returned/empty").is_dir()
+
+# A confirmed requeue acts only on the runs that its dry run has listed.
+listed = finish(client.submit(session, "test -e fixed", recovery={"strategy": "requeue_safe"}))
+selection = {"session": session}
+preview = client.requeue_many(filter=selection, dry_run=True)
+later = finish(client.submit(session, "touch fixed; false"))
+job = client.requeue_many(filter=selection, dry_run_id=preview["dry_run_id"])
+client.wait_job(job["job"]["id"], timeout=120)
+assert (finish(listed)["status"], finish(later)["attempt"]) == ("completed", 1)
+
 # Each person can have a budget.
 budget = json.loads(oah("workspace", "budget", "default", "--per-person", "--max-cost", "20", "--json"))
 assert budget["person_budget"]["max_cost_usd"] == 20
@@ -90,6 +109,10 @@ latest = finish(client.submit(session, "echo 3 > three"))["session_diff"]["id"]
 assert finish(client.publish(session, require_diff=read))["error"]["code"] == "publish_changed"
 updated = finish(client.publish(session, pull_request=True, require_diff=latest))["publication"]
 assert updated["pull_request_url"] == link, updated
+
+# Work that was not pushed can be dropped.
+output(session, "echo 4 > four")
+oah("session", "discard", session, "--unpublished")
 
 # The session's change can be applied to a person's own clone.
 authenticated = os.environ["GIT_URL"].replace("//", f"//token:{os.environ['GIT_TOKEN']}@")

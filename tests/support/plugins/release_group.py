@@ -242,6 +242,7 @@ KEPT = (
     f"compatibility/test_upgrade_holds.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_chat.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_losses.py::*[{PREVIOUS}/postgresql]",
+    f"compatibility/test_upgrade_requests.py::*[{PREVIOUS}/postgresql]",
     f"system/test_upgrade.py::test_worktree_that_*[{PREVIOUS}]",
     f"system/test_upgrade.py::test_private_server_*[{PREVIOUS}]",
     f"system/test_upgrade.py::test_rolling_*[{PREVIOUS}-fresh]",
