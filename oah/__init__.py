@@ -4,4 +4,4 @@ SQL is the source of truth, Redis dispatches sessions, workers drive agents in t
 failures. This module imports nothing, to keep `import oah` fast.
 """
 
-__version__ = "0.12.0"
+__version__ = "0.13.0"

@@ -10,7 +10,7 @@ from oah import __version__
 from oah.core.parsing.versions import is_older
 from oah.errors import Broken
 
-OLDEST_SERVER = "0.11.0"
+OLDEST_SERVER = "0.12.0"
 """The release before this one."""
 
 

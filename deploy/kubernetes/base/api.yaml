@@ -31,7 +31,7 @@ spec:
           labelSelector: {matchLabels: {app: oah, process: api}}
       containers:
         - name: api
-          image: oah:0.12.0
+          image: oah:0.13.0
           args: [oah-api, --api-only, --host, 0.0.0.0]
           envFrom: [{configMapRef: {name: oah}}, {secretRef: {name: oah}}]
           ports: [{name: http, containerPort: 8787}]

@@ -31,7 +31,7 @@ spec:
           labelSelector: {matchLabels: {app: oah, process: controller}}
       containers:
         - name: controller
-          image: oah:0.12.0
+          image: oah:0.13.0
           args: [oah-controller]
           envFrom: [{configMapRef: {name: oah}}, {secretRef: {name: oah}}]
           env: [{name: OAH_CONTROLLER__HOST, value: 0.0.0.0}]

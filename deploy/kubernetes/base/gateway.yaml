@@ -25,7 +25,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: gateway
-          image: oah:0.12.0
+          image: oah:0.13.0
           args: [oah-gateway]
           envFrom: [{configMapRef: {name: oah}}, {secretRef: {name: oah}}]
           env: [{name: OAH_GATEWAY__HOST, value: 0.0.0.0}]

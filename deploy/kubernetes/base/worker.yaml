@@ -30,7 +30,7 @@ spec:
           labelSelector: {matchLabels: {app: oah, process: worker, pool: default}}
       containers:
         - name: worker
-          image: oah:0.12.0
+          image: oah:0.13.0
           args: [oah-worker]
           envFrom: [{configMapRef: {name: oah}}, {secretRef: {name: oah}}]
           env:

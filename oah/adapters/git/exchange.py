@@ -4,7 +4,7 @@ With each task, the child gets a git pack with the lead's commit and files. The 
 files. To *apply* a child's change is to merge that patch into the lead's files.
 
 The checkout's journal records each apply. The lead's home has a copy of the last record, which a snapshot takes to
-another host, and which release 0.10.0 reads after a rollback.
+another host.
 """
 
 from __future__ import annotations

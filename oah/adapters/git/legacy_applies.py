@@ -54,10 +54,7 @@ def read_command_records(
 
 
 def encode_lead_record(child: Child, outcome: ApplyReport) -> bytes:
-    """Return the record of an apply in the format of release 0.9.0.
-
-    Release 0.10.0 cannot read the journal's trees after a rollback. It uses this record if that lacks `is_copy`.
-    """
+    """Return the copy of an apply's record for a host that lacks the journal. `decode_lead_record` reads it."""
     from oah.core.model.runs.report import DiffSummary  # noqa: PLC0415 - it would slow `oah session apply`
 
     change = child.change or DiffSummary()

@@ -60,7 +60,7 @@ def _decode_peers(words: Sequence[str]) -> Iterator[PeerOffer]:
                 load=int(data["load"]),
                 room=room,
                 making_room=data.get("making_room") is True,
-                takes_resumed=data.get("takes_resumed") is True,  # Workers of 0.11.0 do not say.
+                takes_resumed=data["takes_resumed"] is True,
             )
             yield PeerOffer(offer, int(expires_ms))
         except ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError:

@@ -83,7 +83,6 @@ def test_schema_serves_the_previous_release_and_no_older_one(empty_url: str, *, 
     store.migrate()
     with store._database.read() as connection:
         assert connection.exec_driver_sql("SELECT * FROM oah_schema_compatibility").all() == [(PREVIOUS,)]
-        assert connection.exec_driver_sql("SELECT * FROM storage_formats").all() == [("shared_bases",)]
     store.close()
 
 

@@ -28,7 +28,7 @@ class Server:
 
 @pytest.mark.parametrize(
     ("version", "has_header", "probes"),
-    [(__version__, True, 0), ("99.0.0", True, 0), (OLDEST_SERVER, False, 1), (None, False, 1)],
+    [(__version__, True, 0), ("99.0.0", True, 0), (OLDEST_SERVER, True, 0), (None, False, 1)],
 )
 def test_supported_server_is_asked_for_its_release_at_most_once(version, has_header, probes):
     server = Server(version, has_header=has_header)
@@ -44,7 +44,7 @@ def test_list_or_refusal_of_an_older_server_names_the_upgrade(call):
     with pytest.raises(Broken, match=f"runs OAH 0.9.0, .* needs {OLDEST_SERVER} or later") as refusal:
         call(server.client)
     assert refusal.value.code == "server_too_old" and "upgrade the server" in refusal.value.hint
-    server.version = OLDEST_SERVER
+    server.version, server.has_header = OLDEST_SERVER, True
     assert server.client.runs() == []
 
 

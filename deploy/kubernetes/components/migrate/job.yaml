@@ -19,7 +19,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: migrate
-          image: oah:0.12.0
+          image: oah:0.13.0
           args: [oah, db, upgrade]
           envFrom: [{configMapRef: {name: oah}}, {secretRef: {name: oah}}]
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}

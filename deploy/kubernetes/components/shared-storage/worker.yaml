@@ -7,7 +7,7 @@ spec:
       initContainers:
         # The root worker hands new blobs to the directory's owner, which must be the user of the API and controller.
         - name: own-blobs
-          image: oah:0.12.0
+          image: oah:0.13.0
           args:
             - sh
             - -c

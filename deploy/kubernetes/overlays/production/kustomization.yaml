@@ -13,7 +13,7 @@ components:
   - ../../components/monitoring
   - ../../components/shared-storage
 images:
-  - {name: oah, newName: images.example.com/oah, newTag: 0.12.0}
+  - {name: oah, newName: images.example.com/oah, newTag: 0.13.0}
 replicas:
   - {name: oah-api, count: 3}
 patches:

@@ -1,7 +1,7 @@
 """Submit the run of a message whose mode is `run`. From then on, the message only mirrors that run's state.
 
 A delay and a TTL belong to the run. A delayed message gets its sequence number when its run starts or ends. It has no
-due time of its own, because release 0.11.0 would create a second run at that time.
+due time of its own.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Define the tables for blobs in the database, enabled storage formats and the last activity of sessions."""
+"""Define the tables for blobs in the database, and for the last activity of sessions."""
 
 from __future__ import annotations
 
@@ -17,9 +17,6 @@ blob_chunks = Table(
     Column("version", Integer, nullable=False),
     Column("data", LargeBinary, nullable=False),
 )
-
-# Unused. Drop it once no process of 0.11.0 can run, because those read it.
-storage_formats = Table("storage_formats", metadata, Column("name", Text, primary_key=True))
 
 # Written when retention deletes runs of an open session.
 # See `Activity` in `oah/core/policy/maintenance/idle_sessions.py`.
