@@ -23,7 +23,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [lint, main, slow, servers, agents, chaos, oldest-postgres]
+        group: [lint, demo, main, slow, servers, agents, chaos, oldest-postgres]
     container:
       image: python:3.15-bookworm
       # The sandbox tests create namespaces and mounts.

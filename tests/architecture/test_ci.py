@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 
@@ -20,15 +21,20 @@ def write_program(path, script):
 
 @pytest.fixture
 def ci(tmp_path):
-    """Run `.ci/run` with a `make` that prints its target, and fails for the targets in `failing`."""
+    """Run `.ci/run` with a `make` that prints its target, and fails for the targets in `failing`.
+
+    A copy of the script gets an `as-user` that only marks its commands, so no user is created.
+    """
+    write_program(tmp_path / ".ci/as-user", '[ "$1" = --reset ] && echo reset || { echo "as user: $3"; exec "$@"; }')
+    script = shutil.copy(ROOT / ".ci/run", tmp_path / ".ci")
 
     def run(*groups, failing="none"):
         cache = '$(echo "$PYTEST_ADDOPTS" | sed -E "s/.*cache_dir=([^ ]*).*/\\1/")/v/cache'
         record = f'case "$*" in test*) mkdir -p {cache}; echo failed > {cache}/lastfailed;; esac'
         write_program(tmp_path / "make", f'shift; echo "made $*"; case "$*" in {failing}) {record}; exit 2;; esac')
         env = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-        done = subprocess.run([ROOT / ".ci/run", *groups], env=env, capture_output=True, text=True)
-        return done, re.findall(r"^made (?!setup|bytecode)(.*)", done.stdout, re.MULTILINE)
+        done = subprocess.run([script, *groups], env=env, capture_output=True, text=True)
+        return done, re.findall(r"^made (?!setup|bytecode|agents)(.*)", done.stdout, re.MULTILINE)
 
     return run
 
@@ -49,14 +55,20 @@ def make(tmp_path):
 
 def test_failed_group_does_not_hide_the_others(ci):
     done, targets = ci(failing="lint|test-system")
-    assert (done.returncode, targets) == (1, ["lint", "test", "test-slow", "test-system", "repeat-failed"])
+    assert (done.returncode, targets) == (1, ["lint", "demo", "test", "test-slow", "test-system", "repeat-failed"])
     summary = [line.split()[:2] for line in done.stdout.partition("==> summary\n")[2].splitlines()]
-    assert summary == [["lint", "FAILED"], ["main", "ok"], ["slow", "ok"], ["system", "FAILED"]]
+    assert summary == [["lint", "FAILED"], ["demo", "ok"], ["main", "ok"], ["slow", "ok"], ["system", "FAILED"]]
 
 
-@pytest.mark.parametrize(("groups", "prepared"), [((), "bytecode agents AGENTS=quick"), (("lint", "main"), "bytecode")])
+@pytest.mark.parametrize(("groups", "prepared"), [((), ["bytecode", "agents"]), (("lint", "main"), ["bytecode"])])
 def test_lint_prepares_only_for_the_groups_that_follow(ci, groups, prepared):
-    assert f"made {prepared}" in ci(*groups)[0].stdout.splitlines()
+    assert re.findall(r"^made (bytecode|agents)", ci(*groups)[0].stdout, re.MULTILINE) == prepared
+
+
+def test_readmes_commands_and_the_slow_suite_run_as_an_ordinary_user(ci):
+    commands = re.findall(r"^(?:as user: (.*)|reset)$", ci(failing="test")[0].stdout, re.MULTILINE)
+    assert commands == ["", "bytecode", "demo", "test", "repeat-failed", "test-slow"]
+    assert "reset" not in ci("lint", "system")[0].stdout
 
 
 def test_group_fails_although_its_tests_pass_when_they_are_repeated(ci):

@@ -9,6 +9,7 @@ from tests.support.source import ROOT, files, name, pyproject, python, tree
 
 REQUIRED = (
     *("pyproject.toml", "Procfile", "Makefile", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", ".ci/run"),
+    ".ci/as-user",
     *("constraints.txt", "docs/glossary.md", "docs/explanation/guarantees.md", "docs/reference/dependencies.md"),
     *("docs/explanation/design-decisions.md", "docs/how-to", "docs/reference", "docs/tutorials", "deploy", "grafana"),
 )

@@ -24,8 +24,7 @@ from oah.errors import AgentError
 from tests.support.samples.home_sessions import commit, git, session
 
 BRANCH = "oah/ses_1"
-# Only root can run agents as another user. Other users exercise the same code with their own ids.
-UID, GID = (65534, 65534) if os.getuid() == 0 else (os.getuid(), os.getgid())
+UID = GID = 65534
 
 
 @pytest.fixture
@@ -191,6 +190,7 @@ def passable() -> Iterator[Path]:
     shutil.rmtree(at)
 
 
+@pytest.mark.system
 def test_git_runs_as_agent_user(passable: Path) -> None:
     repo, work = passable / "repos" / "one", passable / "work"
     for made in (repo.parent, repo, work):  # set modes regardless of umask
@@ -208,11 +208,10 @@ def test_git_runs_as_agent_user(passable: Path) -> None:
     left.empty_trash()
     assert os.listdir(work) == []
     assert not list((repo / ".git" / "worktrees").glob("*")) and not list((repo / ".git").rglob("oah/*"))
-    if os.getuid() != UID:
-        for path in (repo, *repo.rglob("*")):
-            os.chown(path, 0, 0)
-        assert code(trees, work / "ses_2", Worktree(repo=str(repo))) == "worktree_failed"
-        assert os.listdir(work) == []
+    for path in (repo, *repo.rglob("*")):
+        os.chown(path, 0, 0)
+    assert code(trees, work / "ses_2", Worktree(repo=str(repo))) == "worktree_failed"
+    assert os.listdir(work) == []
 
 
 def test_worktree_becomes_session_cwd(trees: GitWorktrees, repo: Path, tmp_path: Path) -> None:

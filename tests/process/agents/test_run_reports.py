@@ -63,6 +63,7 @@ def complete(fleet: Fleet, session: str, text: str) -> str:
     return run["id"]
 
 
+@pytest.mark.system
 def test_acp_program_runs_as_the_agent_user(fleet: Fleet) -> None:
     run = complete(fleet, fleet.client.create_session("plain")["id"], "who are you?")
     assert fleet.client.output(run) == str(UID)

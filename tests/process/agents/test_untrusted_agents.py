@@ -1,6 +1,5 @@
 """Test that agents running as another user are isolated from the worker."""
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -9,11 +8,9 @@ import pytest
 from oah.cli.supervisor.process import spawn_child
 from oah.testing.fleet import Fleet
 
-pytestmark = [pytest.mark.process, pytest.mark.expensive]
+pytestmark = [pytest.mark.process, pytest.mark.system]
 
-ROOT = os.getuid() == 0
-# Only root can switch users. Other users exercise the same code with their own UID.
-UID, GID = (65534, 65534) if ROOT else (os.getuid(), os.getgid())
+UID = GID = 65534
 
 
 @pytest.fixture
@@ -50,9 +47,7 @@ def test_an_agent_cannot_read_or_signal_the_worker(fleet: Fleet) -> None:
     run = client.submit(client.create_session("shell")["id"], script)["id"]
     assert client.wait(run, timeout=60)["status"] == "completed"
     output = client.result(run)["output"]
-    # An agent with the worker's UID can reach its files and processes, but still not its /proc environment.
-    closed = set(tries) if ROOT else {"environ"}
-    assert {name for name in tries if f"{name}=closed" in output} >= closed
+    assert {name for name in tries if f"{name}=closed" in output} == set(tries)
     assert fleet.data_dir.stat().st_mode & 0o777 == 0o711
     for name in ("admin.key", "oah.db", "redis"):
         assert (fleet.data_dir / name).stat().st_mode & 0o077 == 0, name

@@ -282,14 +282,14 @@ def test_a_process_that_keeps_changing_its_pid_is_caught(host: PtyHostClient, tm
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
+@pytest.mark.system
 def test_agent_with_other_uid_has_tty_and_dies_with_host(own_host: PtyHostClient) -> None:
-    """Without root, use the current UID, which takes the same code path."""
-    uid = 65534 if os.getuid() == 0 else os.getuid()
+    uid = 65534
     script = (
         "id -u; echo by-name > $(tty); grep -E 'NoNewPrivs|Max file locks' /proc/self/status; echo up; sleep "
         + sleep_argument(7114)
     )
-    process = own_host.spawn(spec("sh", "-c", script, uid=uid, gid=uid if os.getuid() == 0 else os.getgid()))
+    process = own_host.spawn(spec("sh", "-c", script, uid=uid, gid=uid))
     seen = read_until(process, b"up")
     assert seen.startswith(str(uid).encode())
     assert b"by-name" in seen
