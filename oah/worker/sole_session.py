@@ -12,6 +12,7 @@ from oah.core.model.fleet.worker import WorkerUse
 from oah.core.model.ids import SessionId
 from oah.core.model.storage.home import session_home_from_dict
 from oah.core.policy.scaling import pod_life
+from oah.files import presence
 from oah.files.atomic import write_atomic
 from oah.ports.store.protocol import RunFence
 from oah.ports.telemetry import Telemetry
@@ -39,9 +40,9 @@ class SoleSession:
         self.id: SessionId | None = None
         self.attempt: RunFence | None = None
         self.use = WorkerUse.FRESH
-        if self._spent_record.exists():
+        if presence.exists(self._spent_record):
             self.use = WorkerUse.SPENT
-        elif self._record.exists():
+        elif presence.exists(self._record):
             self.id = SessionId(self._record.read_text(encoding="utf-8"))
             self.use = WorkerUse.SERVING
 

@@ -26,7 +26,7 @@ from oah.adapters.homes.layout import sidecar
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.core.model.storage.home import Worktree
 from oah.errors import AgentError
-from oah.files import trees
+from oah.files import presence, trees
 from oah.files.atomic import write_atomic
 from oah.ports.sandbox import Sandbox
 from oah.ports.worktrees import WorktreeMetadata
@@ -95,13 +95,13 @@ class GitWorktrees:
         repo = self._resolve_repository(worktree.repo)
         common = self._find_common_dir(repo)
         metadata, branch = self.read_metadata(at), BRANCH.format(session=session_id)
-        if metadata is not None and metadata.made and at.is_dir() and any(at.iterdir()):
+        if metadata is not None and metadata.made and presence.is_directory(at) and any(at.iterdir()):
             if self._find_common_dir(at, code="worktree_occupied") != common:
                 raise AgentError(f"{at} is a worktree of another repository", code="worktree_occupied")
             with contextlib.suppress(_GitFailed):
                 self._run(at, ("/bin/sh", "-c", _REMOVE_LOCKS))
             return []
-        if metadata is None and at.is_dir() and any(at.iterdir()):
+        if metadata is None and presence.is_directory(at) and any(at.iterdir()):
             raise AgentError(f"{at} is not empty and is not a worktree", code="worktree_occupied")
         branch_exists = (
             self._resolve_commit(repo, f"refs/heads/{branch}") is not None
@@ -180,7 +180,7 @@ class GitWorktrees:
         if metadata is None or not metadata.made:
             return self._remove_partial(at, metadata)
         try:
-            reason = self._find_unsaved_work(at) if at.is_dir() else None
+            reason = self._find_unsaved_work(at) if presence.is_directory(at) else None
             if reason is not None:
                 return reason
             self._unregister(at, Path(metadata.repo))
@@ -294,7 +294,9 @@ class GitWorktrees:
         if not self._find_lasting_refs(at, "HEAD"):
             return "there are commits that are not on any branch"
         modules_dir = Path(self._git(at, "rev-parse", "--path-format=absolute", "--git-path", "modules"))
-        if modules_dir.is_dir() and self._run(at, ("/bin/sh", "-c", _SUBMODULE_COMMITS, str(modules_dir))):
+        if presence.is_directory(modules_dir) and self._run(
+            at, ("/bin/sh", "-c", _SUBMODULE_COMMITS, str(modules_dir))
+        ):
             return "there are submodules with commits of their own"
         return None
 

@@ -14,6 +14,7 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.sessions.session import is_secret_name
 from oah.core.parsing.text import decode_text
 from oah.errors import AgentError, OahError
+from oah.files import presence
 
 PREFIX = "OAH_SECRET_"
 MAX_BYTES = 64 * 1024
@@ -44,7 +45,7 @@ class WorkerSecrets:
         if self._directory is not None:
             try:
                 for path in self._find_files(self._directory, name, workspace_id):
-                    if path.is_file():
+                    if presence.is_file(path):
                         return _read(path)
             except (OSError, OahError) as error:
                 # Falling back to a global secret would give the agent another account's credentials.
@@ -54,12 +55,19 @@ class WorkerSecrets:
     def _find_files(self, directory: Path, name: str, workspace_id: WorkspaceId) -> Iterator[Path]:
         yield directory / workspace_id / name
         # The lookup costs a query, so it needs a candidate. Kubernetes mounts have a `..data` directory.
-        if self._workspace_name is not None and any(directory.glob(f"[!.]*/{name}")):
+        if self._workspace_name is not None and any(_may_have(each, name) for each in directory.glob("[!.]*/")):
             workspace = self._workspace_name(workspace_id)
             could_be_another_id = workspace == DEFAULT_WORKSPACE or re.fullmatch(r"ws_\w{26}", workspace)
             if is_secret_name(workspace) and not could_be_another_id:
                 yield directory / workspace / name
         yield directory / name
+
+
+def _may_have(directory: Path, name: str) -> bool:
+    try:
+        return presence.exists(directory / name)
+    except OSError:
+        return True
 
 
 def pop_env_secrets(environment: MutableMapping[str, str]) -> dict[str, str]:

@@ -10,6 +10,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from oah.adapters.git.clone.shell import CloneShell
+from oah.files import presence
 from oah.ports.clone import CloneState
 
 _LARGE_INDEX_BYTES = 200_000
@@ -41,7 +42,7 @@ class GitSetup:
         self._shell = shell.including("setup.sh")
 
     def is_vacant(self) -> bool:
-        return not (self._shell.top.is_dir() and any(self._shell.top.iterdir()))
+        return not (presence.is_directory(self._shell.top) and any(self._shell.top.iterdir()))
 
     def set_author(self, author: str | None) -> None:
         if author is None and "author" not in self._shell.notes.read(".git/config"):  # There is nothing to remove.

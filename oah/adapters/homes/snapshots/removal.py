@@ -15,7 +15,7 @@ from oah.adapters.homes.snapshots.format import Chunk, Node, Tree, hash_chunk
 from oah.adapters.homes.snapshots.index import NO_SIGNATURE, index_path, read_index, signature
 from oah.adapters.homes.snapshots.scan import Entry, TreeRules, TreeTooLarge, is_git_lock, read_chunks, walk
 from oah.adapters.homes.snapshots.store import SnapshotStore
-from oah.files import trees
+from oah.files import presence, trees
 
 
 class SavedFiles:
@@ -40,7 +40,7 @@ class SavedFiles:
 
     def remove(self) -> Path | None:
         """Remove the directory. Move any unsaved files to a separate directory, and return its path or else None."""
-        if not self._directory.is_dir():
+        if not presence.is_directory(self._directory):
             return None
         if self.is_complete():
             index_path(self._directory).unlink(missing_ok=True)

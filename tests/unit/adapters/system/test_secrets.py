@@ -71,6 +71,19 @@ def test_workspace_name_selects_a_directory_unless_it_could_be_an_id(tmp_path: P
     assert WorkerSecrets(tmp_path, {"A": "global"}, workspace_name=lambda _: name).get_secret("A", WS) == expected
 
 
+@pytest.mark.parametrize("name", [WS, "team"])
+def test_workspace_directory_without_access_does_not_fall_back(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).mkdir()
+    (tmp_path / name / "A").write_text("own")
+    (tmp_path / name).chmod(0)
+    secrets = WorkerSecrets(tmp_path, {"A": "global"}, workspace_name={WS: "team", "default": "default"}.get)
+    assert secrets.get_secret("A", "default") == "global"
+    try:
+        assert secrets.get_secret("A", WS) == "own"  # Root can read it.
+    except AgentError as error:
+        assert "Permission denied" in error.message  # noqa: PT017 - either result is right
+
+
 def test_unreadable_secret_does_not_fall_back(tmp_path: Path) -> None:
     (tmp_path / "A").write_bytes(b"caf\xe9")
     with pytest.raises(AgentError, match="secret A: the file, line 1: the text is not valid UTF-8"):
