@@ -23,6 +23,8 @@ from oah.runtime.listeners import bind_socket, format_address
 log = logging.getLogger(__name__)
 
 BACKLOG = 1_024
+TCP_NOTSENT_LOWAT = 25
+"""The option's number on Linux. Some builds of Python lack its name."""
 TLS_HANDSHAKE_SECONDS = 5.0
 """Timeout for the TLS handshake."""
 
@@ -206,6 +208,5 @@ def configure_socket(transport: asyncio.BaseTransport) -> None:
     raw = transport.get_extra_info("socket")
     with suppress(OSError):
         raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if hasattr(socket, "TCP_NOTSENT_LOWAT"):
-            raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, WRITE_HIGH_WATER)
+        raw.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, WRITE_HIGH_WATER)
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
