@@ -63,6 +63,11 @@ def test_pool_with_a_user_namespace_gets_an_unmasked_proc():
     assert found == {"default": (None, None), "private": (False, "Unmasked")}
 
 
+def test_user_namespace_is_refused_for_a_restricted_pool():
+    with pytest.raises(helm_python.HelmError, match="restricted never admits"):
+        worker_pods(worker={"userNamespace": True, "restricted": True})
+
+
 @pytest.mark.parametrize("scaling", [{"by": "hpa", "minimum": 0}, {"by": "keda", "minimum": 11}])
 def test_impossible_minimum_is_refused(scaling):
     with pytest.raises(helm_python.HelmError, match=r"scaling\.minimum"):

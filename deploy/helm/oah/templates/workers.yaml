@@ -13,6 +13,9 @@
 {{- $_ := unset $security.container "seccompProfile" }}
 {{- end }}
 {{- if $of.userNamespace }}
+{{- if $of.restricted }}
+{{- fail "userNamespace needs an unmasked /proc, which the Pod Security level restricted never admits; turn off one of userNamespace and restricted" }}
+{{- end }}
 {{- /* The kernel lets a sandbox mount its own /proc only if no part of the container's is masked. */}}
 {{- $_ := set $security.container "procMount" "Unmasked" }}
 {{- end }}
