@@ -3,19 +3,22 @@
 The deployment has no worker and no job queue, so generated prompts are never run and no webhook is delivered.
 """
 
+import json
 import os
+import subprocess
 from contextlib import closing
+from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, Phase, given, seed, settings
 
 from oah.core.policy.isolation import egress
 from oah.services.webhooks.endpoints import Limits
+from tests.support import harnesses
+from tests.support.agents.real_agents import install
 from tests.support.harnesses.api import deploy
 from tests.support.servers.servers_redis import FakeServer
 
 EXAMPLES = 50 if os.environ.get("OAH_TEST_FULL") else 5
-CHECKS = ["status_code_conformance", "content_type_conformance", "response_schema_conformance"]
 
 
 def create_objects(api):
@@ -51,50 +54,12 @@ def create_objects(api):
 @pytest.mark.timeout(1800)
 def test_responses_match_the_document(postgres_url, tmp_path, monkeypatch):
     monkeypatch.setenv("no_proxy", "127.0.0.1")
-    import schemathesis  # Importing it is slow, and would otherwise delay the collection of every test.
-    from schemathesis.core.failures import FailureGroup
-
-    schemathesis.checks.load_all_checks()
-    checks = [getattr(schemathesis.checks, name) for name in CHECKS]
-    failures, succeeded = {}, set()
-
-    def exercise(api, operation, existing):
-        @seed(1)
-        @settings(
-            max_examples=EXAMPLES,
-            database=None,
-            deadline=None,
-            phases=[Phase.generate],
-            suppress_health_check=list(HealthCheck),
-        )
-        @given(operation.as_strategy())
-        def send(case):
-            case.path_parameters = {name: existing.get(name, value) for name, value in case.path_parameters.items()}
-            for values in (case.body, case.query):
-                if isinstance(values, dict):
-                    values.update(
-                        {name: value for name, value in (("url", api.url), ("wait_seconds", 0)) if name in values}
-                    )
-            response = case.call(headers={"Authorization": f"Bearer {api.secrets['admin']}"}, timeout=120)
-            if response.status_code < 300:
-                succeeded.add(operation.label)
-            try:
-                case.validate_response(response, checks=checks)  # 500 is not a declared status, so it fails too.
-            except FailureGroup as error:
-                failures[operation.label] = str(error)
-
-        send()
-
+    command = [install("schemathesis") / "python", "-I", Path(harnesses.__file__).with_name("openapi_probe.py")]
     with (
         closing(FakeServer().broker()) as broker,
         deploy(postgres_url, broker, tmp_path, webhooks=Limits(egress.EgressRules(allow_private=True))) as api,
     ):
-        existing = create_objects(api)
-        schema = schemathesis.openapi.from_url(f"{api.url}/openapi.json", timeout=120)
-        operations = [result.ok() for result in schema.get_all_operations()]
-        for operation in sorted(operations, key=lambda each: (each.method.upper() == "DELETE", -len(each.path))):
-            endless = "text/event-stream" in str(operation.definition.raw["responses"])
-            if not endless:
-                exercise(api, operation, existing)
-        assert not failures, "\n".join(failures.values())
-    assert len(succeeded) > len(operations) / 2
+        task = {"url": api.url, "key": api.secrets["admin"], "existing": create_objects(api), "examples": EXAMPLES}
+        result = json.loads(subprocess.check_output(command, input=json.dumps(task), text=True, cwd=tmp_path))
+    assert not result["failures"], "\n".join(result["failures"])
+    assert result["succeeded"] > result["operations"] / 2

@@ -105,8 +105,8 @@ class S3Blobs:
             s3={"addressing_style": self._addressing} if self._addressing else None,
         )
         client = boto3.Session().client("s3", endpoint_url=self._endpoint, region_name=self._region, config=config)
-        with contextlib.suppress(AttributeError):  # botocore has no public way to set TCP_USER_TIMEOUT.
-            client._endpoint.http_session._socket_options.extend(_SOCKET_OPTIONS)
+        # botocore has no public way to set TCP_USER_TIMEOUT.
+        client._endpoint.http_session._socket_options.extend(_SOCKET_OPTIONS)
         client.meta.events.register("before-sign.s3.PutObject", _send_small_body_at_once)
         return client
 

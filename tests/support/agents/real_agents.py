@@ -95,7 +95,10 @@ ACP_ADAPTERS: Mapping[str, Program] = {
 }
 """Separate packages for programs without an ACP mode. Each brings its own copy of the program."""
 GATEWAYS = {"litellm": Program(package="litellm[proxy]==1.108.22", binary="litellm", pip=True)}
-CLIENTS = {"langchain-mq9": Program(package="langchain-mq9==0.3.5", binary="python", pip=True)}
+CLIENTS = {
+    "langchain-mq9": Program(package="langchain-mq9==0.3.5", binary="python", pip=True),
+    "schemathesis": Program(package="schemathesis==4.32.5", binary="python", pip=True),
+}
 PACKAGES = {**PROGRAMS, **ACP_ADAPTERS, **GATEWAYS, **CLIENTS}
 
 QUICK = ("claude-code", "codex", "gemini")
