@@ -39,6 +39,8 @@ _MIN_CREDENTIAL_BYTES = 4
 With less, it would match other files of the same format by chance.
 """
 _MAX_ENCODED_BYTES = 4096
+_MAX_JSON_LEVELS = 3
+"""A transcript has a tool's result as JSON inside a JSON string, and that tool may have printed JSON too."""
 _ZEROS = re.compile(rb".?-?0+|.{0,4}(?:MDAw)+.{0,4}")
 """A run of zeros, also in base64. Each placeholder of the proxy ends with one, and so do many ordinary numbers."""
 _LINE = re.compile(rb"\S(?:[^\r\n]*\S)?")
@@ -228,9 +230,10 @@ def _text_forms(value: str) -> set[bytes]:
     """Return the plain, quoted, JSON and URL forms."""
     data = _encode(value)
     quoted = _URL_RESERVED.sub(lambda byte: b"%%%02X" % ord(byte[0]), data)
-    forms = {data, data.replace(b"\n", b"\r\n")}
-    forms |= {_encode(json.dumps(value, ensure_ascii=escaped)[1:-1]) for escaped in (True, False)}
-    forms.update(map(_encode, _quoted_forms(value)))
+    texts = {value, value.replace("\n", "\r\n"), *_quoted_forms(value)}
+    for _ in range(_MAX_JSON_LEVELS):
+        texts |= {json.dumps(text, ensure_ascii=escaped)[1:-1] for text in texts for escaped in (True, False)}
+    forms = set(map(_encode, texts))
     for url in (quoted, quoted.replace(b"%20", b"+"), quoted.replace(b"%2F", b"/")):
         script = re.sub(rb"%(2[1789A])", lambda code: bytes([int(code[1], 16)]), url)  # JavaScript keeps !'()*
         forms |= {url, script, re.sub(rb"%..", lambda code: code[0].lower(), url)}

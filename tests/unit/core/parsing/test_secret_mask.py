@@ -47,6 +47,19 @@ def test_base64_is_masked_at_any_position(encode):
         assert b"OWY5" not in stream(RUN_KEY_MASK, encode(b"u" * offset + RUN_KEY), 50)
 
 
+@given(
+    st.text(st.sampled_from("\"\\\n\t\x01/é😀'abcXYZ019"), min_size=8, max_size=40),
+    st.lists(st.booleans(), min_size=1, max_size=3),
+)
+def test_no_part_of_a_value_remains_in_nested_json_strings(value, escapes):
+    form = value
+    for ensure_ascii in escapes:
+        form = json.dumps(form, ensure_ascii=ensure_ascii)[1:-1]
+    data, mask = form.encode(), SecretMask([value])
+    assert mask.apply(b"<" + data + b">") == b"<" + b"*" * len(data) + b">"
+    assert stream(mask, data, 5)[3:] == b"*" * (len(data) - 3)
+
+
 def test_value_quoted_by_a_shell_or_python_is_masked():
     value = "horse$ 'battery' \\ \"staple\"!"
     script = 'exec 2>&1; export -p; /bin/sh -c "export -p"; printf %q "$PW"; set -x; : "$PW"'
