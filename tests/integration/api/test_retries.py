@@ -41,6 +41,7 @@ def test_run_shows_pending_retry(apis, order):
         events = apis.store.events.list_events(session, after=2, limit=9)
         assert [event.type for event in events] == ["run.retrying", "run.queued"]
         [listed] = http.get("/v1/runs", params={"error_code": "exit_nonzero"}).json()["items"]
+        assert http.get("/v1/runs", params={"error_code": "EXIT-NONZERO"}).json()["items"] == [listed]
         assert listed["next_attempt_at"] == run["next_attempt_at"]
         assert http.post(f"/v1/runs/{run_id}/cancel").json()["result"] == "removed"
         assert http.get(f"/v1/runs/{run_id}").json()["next_attempt_at"] is None
