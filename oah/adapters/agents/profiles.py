@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 import re
-import tomllib
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,7 @@ from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.profile import Profile, derive_headless_profile, profile_from_table
 from oah.core.parsing.names import normalize_name
 from oah.core.parsing.text import decode_text
+from oah.core.parsing.toml_file import read_toml
 from oah.core.parsing.values import parse_duration
 from oah.core.policy.runs.answer_schema import normalize_answer_rule, parse_answer_rules
 from oah.errors import InvalidRequest
@@ -81,7 +81,8 @@ def read_profile(path: Path) -> Profile:
     """
     source = str(path)
     try:
-        table = inherit_keys(_normalize(tomllib.loads(decode_text(path.read_bytes(), source="the file"))))
+        text = decode_text(path.read_bytes(), source="the file")
+        table = inherit_keys(_normalize(read_toml("the file", text).data))
         profile = inherit_tables(profile_from_table({"name": path.stem.lower(), **table}, source=source))
         derive_headless_profile(profile)
         # A worker compiles the rules of all profiles when it starts, and an error at that point would stop it.
@@ -89,7 +90,10 @@ def read_profile(path: Path) -> Profile:
         compile_signal_rules(profile)
     except (InvalidRequest, OSError, ValueError, TypeError, OverflowError, RecursionError) as error:
         prefix = f"profile {source}: "
-        raise InvalidRequest(prefix + str(error).removeprefix(prefix), code="invalid_profile") from None
+        message = prefix + str(error).removeprefix(prefix)
+        if isinstance(error, InvalidRequest) and error.hint:  # A list of profiles shows only the message.
+            message += f"; {error.hint}"
+        raise InvalidRequest(message, code="invalid_profile") from None
     return profile
 
 

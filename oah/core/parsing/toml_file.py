@@ -20,6 +20,7 @@ _POSITION = re.compile(r" \(at (?:line (\d+), column \d+|end of document)\)")
 _REMEDIES = (
     (r"[\u201c\u201d\u2018\u2019]", "replace the typographic quotes with straight ones"),
     (r"[\u00a0\u200b\u202f\ufeff]", "replace the invisible characters with ordinary spaces"),
+    (r"^\s*```", "remove the Markdown fence"),
     (r"^(<{7}|={7}|>{7})", "resolve the merge conflict"),
     (r"^\s*[\w-]+:(\s|$)", 'this is TOML and not YAML, so write name = "value"'),
     (r'"[^"]*\\', "put a text that has backslashes in single quotes"),

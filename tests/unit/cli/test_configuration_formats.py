@@ -112,7 +112,9 @@ def test_windows_files_load_in_order_of_precedence(encoding: str) -> None:
         ("[worker]\nslot = 1", {}, 2, "worker.slot in oah.toml: unknown setting; did you mean 'slots'?"),
         ("", {"OAH_WORKER": "4"}, 2, "OAH_WORKER: "),
         ("", {"OAH_LOG_LEVEL": "loud"}, 2, "OAH_LOG_LEVEL: Input should be 'debug'"),
-        ("slots", {}, 2, "oah.toml is not valid TOML"),
+        ("slots", {}, 2, "oah.toml, line 1: "),
+        ("api_port\u00a0= 1", {}, 2, "replace the invisible characters"),
+        ("```toml\napi_port = 1\n```", {}, 2, "remove the Markdown fence"),
     ],
 )
 def test_mistakes_are_reported(toml: str, env: dict[str, str], code: int, message: str) -> None:
