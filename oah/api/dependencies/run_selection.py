@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Annotated, Any
 
-from pydantic import AwareDatetime, Field, field_validator
+from pydantic import Field, field_validator
 from starlette.responses import Response
 
 from oah.api.auth import Principal, require_scope
@@ -14,7 +14,7 @@ from oah.api.middleware.warnings import warn_if_unknown
 from oah.api.state import ApiState
 from oah.core.model.access.workspace import Scope
 from oah.core.model.runs.run import RecoveryState, RunClass, RunStatus
-from oah.core.specs.base import Body
+from oah.core.specs.base import Body, Instant
 from oah.core.specs.session import SessionKey
 from oah.errors import Forbidden, InvalidRequest, Unavailable
 from oah.ports.store.sessions.short_ids import IdKind
@@ -23,7 +23,7 @@ from oah.services.access import workspaces
 from oah.services.runs.selection import find_unknown_names, parse_selection, reject_empty_filters
 from oah.services.runs.sessions import DEFAULT_POOL
 
-_Time = Annotated[AwareDatetime | Annotated[str, Field(max_length=64)], Field(union_mode="left_to_right")]
+_Time = Annotated[Instant | Annotated[str, Field(max_length=64)], Field(union_mode="left_to_right")]
 _Labels = Annotated[list[str], Field(max_length=20)] | str | Annotated[dict[str, str], Field(max_length=20)]
 
 
@@ -47,7 +47,7 @@ class RequeueFilterBody(Body):
     label: _Labels = Field(default=[], description="Session labels, as `KEY=VALUE` or `KEY`, or as an object.")
     q: str | None = Field(default=None, max_length=200, description="Text in a prompt, title, session key or ID.")
     cwd: str | None = Field(default=None, max_length=4096, description="Only sessions with exactly this `cwd`.")
-    created_after: AwareDatetime | None = Field(default=None, description="Only include runs created after this time.")
+    created_after: Instant | None = Field(default=None, description="Only include runs created after this time.")
     since: _Time | None = Field(default=None, description="Earliest time, or an age such as `2h`.")
     until: _Time | None = Field(default=None, description="Latest time, or an age such as `2h`.")
     ended_since: _Time | None = Field(default=None, description="Finished at or after this time, or within this age.")

@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import Annotated, Any, Self
 
 from fastapi import Header, Path, Query
-from pydantic import AfterValidator, AwareDatetime, Field, ValidationError, model_validator
+from pydantic import AfterValidator, Field, ValidationError, model_validator
 
 from oah.core.model.access.workspace import Scope
 from oah.core.model.fields import SESSION_FIELDS, Update
@@ -17,7 +17,7 @@ from oah.core.model.messaging.message import WakeMode
 from oah.core.options import Permissions, ProjectConfig
 from oah.core.parsing.names import normalize_name
 from oah.core.policy.recovery.lost_runs import Strategy
-from oah.core.specs.base import Body, Number
+from oah.core.specs.base import Body, Instant, Number
 from oah.core.specs.hosts import HostList
 from oah.core.specs.repository import SecretRef
 from oah.core.specs.run import RunSpec
@@ -292,9 +292,7 @@ class KeyBody(Body):
     scopes: list[Scope] = Field(
         default_factory=lambda: [Scope.READ, Scope.RUN], description="Defaults to `read` and `run`."
     )
-    expires_at: AwareDatetime | None = Field(
-        default=None, description="Expiry time. By default, the key never expires."
-    )
+    expires_at: Instant | None = Field(default=None, description="Expiry time. By default, the key never expires.")
 
 
 def session_id(text: str) -> SessionId:

@@ -64,7 +64,8 @@ def parse_size(text: str) -> int:
 def parse_timestamp(text: str, *, now: datetime, zone: tzinfo | None, future: bool = False) -> datetime:
     """Parse an ISO 8601 date or time, a named day such as `yesterday`, or a duration, and return it in UTC.
 
-    Dates such as `01/02/2026` are rejected because the order of day and month is ambiguous.
+    Dates such as `01/02/2026` are rejected because the order of day and month is ambiguous. So is a bare number, which
+    could be a date, a time of day, a Unix time or a number of seconds.
 
     Args:
         text: The value to parse.
@@ -73,6 +74,9 @@ def parse_timestamp(text: str, *, now: datetime, zone: tzinfo | None, future: bo
         future: Whether a bare duration counts forward from `now`. `2h ago` and `in 2h` state their own direction.
     """
     text = " ".join(text.lower().split())
+    duration = text.removeprefix("in ").removesuffix(" ago")
+    if is_number(duration):
+        raise ValueError("expected a date such as 2026-01-31 or a duration such as 90s; a bare number is ambiguous")
     try:
         if text in _NAMED_DAYS:
             day = now.astimezone(zone).date() + timedelta(days=_NAMED_DAYS[text])
@@ -82,13 +86,24 @@ def parse_timestamp(text: str, *, now: datetime, zone: tzinfo | None, future: bo
             clock = re.sub(r"^[ t](?=\d:)", " 0", re.sub(r" (?=[+-])", "", clock))
             parsed = datetime.fromisoformat("{}-{:0>2}-{:0>2}".format(*date.groups()) + clock)
             return parsed.replace(tzinfo=parsed.tzinfo or zone).astimezone(UTC)
-        seconds = 0 if text == "now" else parse_duration(text.removeprefix("in ").removesuffix(" ago"))
+        seconds = 0 if text == "now" else parse_duration(duration)
     except ValueError, OverflowError:
         raise ValueError(
             "expected a date such as 2026-01-31 or 2026-01-31T09:30Z, or a duration of up to 100 years such as 2h"
         ) from None
     forward = text.startswith("in ") or (future and not text.endswith(" ago"))
     return (now + timedelta(seconds=seconds if forward else -seconds)).astimezone(UTC)
+
+
+def is_number(value: str | float) -> bool:
+    """Return whether a value is a number, or a text that has only a number."""
+    try:
+        float(value)
+    except ValueError:
+        return False
+    except OverflowError:
+        pass
+    return True
 
 
 def parse_list(text: str) -> list[Any]:

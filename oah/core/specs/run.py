@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from pydantic import AwareDatetime, Field, field_validator
+from pydantic import Field, field_validator
 
 from oah.core.model.runs.run import OnBusy, OrderMode, RecoveryStrategy, RunClass
 from oah.core.options import RunOptions
 from oah.core.parsing.plain_schema import is_plain
 from oah.core.parsing.structured_output import compile_schema
 from oah.core.specs.agent import AttachmentBody
-from oah.core.specs.base import Body, Number, Restricted
+from oah.core.specs.base import Body, Instant, Number, Restricted
 from oah.core.specs.repository import PublishSpec
 
 
@@ -41,11 +41,9 @@ class RunSpec(Body):
         default=None, alias="class", description="Defaults to `interactive`, or to `subagent` for a child run."
     )
     delay_seconds: Number | None = Field(default=None, description="Time before the run becomes eligible.")
-    run_at: AwareDatetime | None = Field(default=None, description="Earliest start time.")
+    run_at: Instant | None = Field(default=None, description="Earliest start time.")
     timeout_seconds: Number | None = Field(default=None, description="Maximum duration of one attempt.")
-    deadline: AwareDatetime | None = Field(
-        default=None, description="Time by which the run must finish, including retries."
-    )
+    deadline: Instant | None = Field(default=None, description="Time by which the run must finish, including retries.")
     start_timeout_seconds: Number | None = Field(default=None, description="Maximum wait before the first attempt.")
     idle_timeout_seconds: Number | None = Field(default=None, description="Maximum time without progress.")
     step_timeout_seconds: Number | None = Field(default=None, description="Default maximum duration of a step.")

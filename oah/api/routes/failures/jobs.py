@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from fastapi import APIRouter, Query
-from pydantic import AfterValidator, AwareDatetime
+from pydantic import AfterValidator
 from starlette.responses import Response
 
 from oah.api.auth import Caller, needs_scope
@@ -16,6 +16,7 @@ from oah.api.state import ApiStateDep
 from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.policy.access import admission
+from oah.core.specs.base import Instant
 from oah.ports.store.access.audit import AuditFilter, AuditRow
 from oah.ports.store.maintenance.jobs import Job, JobItem, JobState
 from oah.services.access import workspaces
@@ -122,7 +123,7 @@ def list_audit_records(
     actor: Text = None,
     action: Text = None,
     subject: Text = None,
-    since: AwareDatetime | None = None,
+    since: Instant | None = None,
     cursor: Cursor = None,
     limit: Limit = 100,
 ) -> Response:
