@@ -1,0 +1,1 @@
+"""Move many of a session's files as tar archives. Servers and clients share these functions."""
