@@ -22,13 +22,13 @@ from oah.adapters.homes.snapshots.format import Chunk, Node, Snapshot, Tree, has
 from oah.adapters.homes.snapshots.store import SnapshotStore
 from oah.adapters.homes.workdir.agent_user import AgentUser
 from oah.adapters.homes.workdir.local import LocalDirectory
+from oah.archives import pages
 from oah.core.model.sessions.session import SessionState
 from oah.core.model.storage.home import HomeMode, SessionHome
+from oah.core.model.storage.session_file import PageRequest
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage.snapshots import needs_disk_space
 from oah.errors import Conflict, NotFound
-from oah.ports import file_archive
-from oah.ports.file_archive import PageRequest, read_page
 from tests.support.harnesses.moving_session import MovingSession, shell
 
 
@@ -420,10 +420,10 @@ def test_page_of_a_snapshot_equals_that_of_its_directory(moving, monkeypatch, wi
     monkeypatch.setattr(access, "_WINDOW_ENTRIES", window)
     moving.run("a", "mkdir -p a/b a/objects e; touch a.b a/b.c a/b/c a/objects/o a/z; ln -s z a/l; chmod +x a/z")
     saved = BlobSnapshots(moving.blobs, 100).open(moving.session)
-    pages = [io.BytesIO(), io.BytesIO()]
-    saved.pack(PageRequest(path, after), pages[0])
-    LocalDirectory(Path(moving.place.cwd), AgentUser(), 100, (), ()).pack(PageRequest(path, after), pages[1])
-    assert read_page(pages[0].getvalue()) == read_page(pages[1].getvalue())
+    packed = [io.BytesIO(), io.BytesIO()]
+    saved.pack(PageRequest(path, after), packed[0])
+    LocalDirectory(Path(moving.place.cwd), AgentUser(), 100, (), ()).pack(PageRequest(path, after), packed[1])
+    assert packed[0].getvalue() == packed[1].getvalue()
 
 
 def measure_first_page(moving, files):
@@ -445,7 +445,7 @@ def measure_first_page(moving, files):
 
 def test_memory_of_a_download_does_not_grow_with_the_manifest(moving, monkeypatch):
     monkeypatch.setattr(access, "_WINDOW_ENTRIES", 1000)
-    monkeypatch.setattr(file_archive, "PAGE_BYTES", 1)
+    monkeypatch.setattr(pages, "PAGE_BYTES", 1)
     assert measure_first_page(moving, 10_000) < 1.5 * measure_first_page(moving, 2000)
 
 
