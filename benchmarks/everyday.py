@@ -6,6 +6,7 @@ same work locally: `tar | tar`, `git apply` or `git reset`. The floor of a bus r
 
 from __future__ import annotations
 
+import io
 import itertools
 import os
 import resource
@@ -27,9 +28,10 @@ from benchmarks.changes import GitServer
 from benchmarks.report import Report, describe_machine, progress, table
 from benchmarks.world import OAH, cpu_seconds
 from oah.adapters.git.apply import RECORDS
+from oah.archives.tar import read_members
+from oah.archives.uploads import pack_uploads, split_batches
 from oah.bus import Caller
 from oah.core.model.storage.session_file import Upload
-from oah.ports.file_archive import pack_uploads, read_page, split_batches
 from oah.testing.fleet import Fleet
 from tests.support.harnesses.bus import running_broker
 from tests.support.samples.git_repos import git
@@ -109,15 +111,12 @@ class Bench:
         for batch in split_batches(files):
             self.client.upload_archive(session, pack_uploads(batch))
 
-    def _download(self, session: str, target: Path, after: str = "") -> None:
-        page = read_page(self.client.download_archive(session, "tree", after=after))
-        for member in page.members:
+    def _download(self, session: str, target: Path) -> None:
+        for member in read_members(io.BytesIO(self.client.download_archive(session, "tree"))):
             if member.kind == "directory":
                 (target / member.path).mkdir(parents=True)
             else:
-                (target / member.path).write_bytes(member.content)
-        if not page.is_last:
-            self._download(session, target, page.members[-1].path)
+                (target / member.path).write_bytes(b"".join(member.content))
 
     def measure(self, case: Case) -> Row:
         """Return a table row, with the median of each column."""
