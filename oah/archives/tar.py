@@ -95,7 +95,7 @@ def read_members(archive: IO[bytes]) -> Iterator[Member]:
         offset = start + size + len(pad(size))
         if offset > length:
             raise _refuse(length, f"it ends within {info.name[:100]!r}")
-        if info.isreg() and not info.issparse():
+        if info.isreg() and info.type != tarfile.GNUTYPE_SPARSE:
             content = _read_content(archive, start, start + size)
             yield Member(info.name, "file", size, content, bool(info.mode & 0o111), int(info.mtime))
         else:

@@ -17,7 +17,7 @@ from tests.support.plugins.warm import warm
 from tests.support.samples.hostile_archives import HOSTILE_ARCHIVES
 from tests.support.waiting import eventually, until_exists
 
-pytestmark = [pytest.mark.process, pytest.mark.expensive, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
 SETTINGS = {"OAH_WORKER__PROFILES": "shell", "OAH_LIMITS__DOWNLOAD_BYTES": "10000000"}
 MODIFIED_AT = 1_600_000_000
