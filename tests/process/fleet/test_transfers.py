@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from oah.archives.pages import PAGE_BYTES
+from oah.archives.uploads import BATCH_BYTES, MAX_UPLOADS, pack_uploads
 from oah.cli.main import oah
 from oah.core.model.storage.session_file import MAX_PENDING_FILES, Upload
 from oah.errors import Conflict, InvalidRequest
-from oah.ports.file_archive import BATCH_BYTES, MAX_UPLOADS, PAGE_BYTES, pack_uploads
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import short_directory
 from tests.support.plugins.warm import warm
@@ -213,6 +214,22 @@ def test_download_leaves_out_links_and_names_that_are_not_text(fleet, tmp_path):
     result = cli(fleet, "session", "download", start_session(fleet, script), "d", tmp_path, code=1)
     assert read_tree(tmp_path) == {"d/a": b"1\n", "d/z": b"2\n"}
     assert result.stderr.count("skipped") == 3 and "1 file(s) could not be downloaded" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("obstacle", "options"), [("d/b/c", []), ("d/b", []), ("d/b", ["--force"]), ("d/b/c/mine", ["--force"])]
+)
+def test_download_skips_a_local_obstacle_and_can_be_repeated(fleet, tmp_path, obstacle, options):
+    session = start_session(fleet, "mkdir -p d/b; echo new | tee d/a d/b/c d/z")
+    (tmp_path / obstacle).parent.mkdir(parents=True)
+    (tmp_path / obstacle).write_text("mine")
+    result = cli(fleet, "session", "download", session, "d", tmp_path, *options, code=4)
+    assert read_tree(tmp_path) == {"d/a": b"new\n", obstacle: b"mine", "d/z": b"new\n"}
+    assert f"skipped {tmp_path}/d/b/c" in result.stderr
+
+    subprocess.run(["rm", "-r", tmp_path / "d/b"], check=True)
+    cli(fleet, "session", "download", session, "d", tmp_path)
+    assert read_tree(tmp_path) == dict.fromkeys(("d/a", "d/b/c", "d/z"), b"new\n")
 
 
 def test_upload_writes_nothing_through_a_link(fleet, tmp_path):
