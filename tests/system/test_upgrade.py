@@ -22,7 +22,6 @@ from oah.adapters.sql.migrate import list_revisions
 from oah.cli.main import oah
 from oah.cli.supervisor.process import spawn_child
 from oah.client import KeyedSession
-from oah.core.model.storage.session_file import DIRECTORY_SUFFIX
 from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import INTERFACE, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
@@ -89,24 +88,25 @@ def test_transfers_work_with_an_old_server_or_worker(release, old, start_fleet, 
 
     env = {"OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
     tree = create_project(tmp_path / "in")
-    files = {"bin": None, "bin/run": ("run", False), "plain": ("plain", False), ".": None}
-    if old == "worker-1":
-        files |= dict.fromkeys(("empty", "nested", "nested/empty"))
-        files |= {name + DIRECTORY_SUFFIX: ("", False) for name in ("empty", "nested/empty")}
     pending, direct = (client.create_session("shell")["id"] for _ in range(2))
-    run(direct, "mkdir -p blocked/plain many; ln -s /etc many/link; touch $(seq -f many/%g 210)")
+    run(direct, "mkdir -p blocked/plain many; ln -s /etc many/link; truncate -s 9M many/{1,2,3}")
     for session in (pending, direct):
-        assert ("skipped in/empty" in cli("upload", session, tree).stderr) == (old == "api")
+        cli("upload", session, tree)
         cli("download", session, "in/plain", tmp_path / f"{session}.txt")
         assert (tmp_path / f"{session}.txt").read_text() == "plain"
     for session in (client.fork_session(direct)["id"], pending, direct):
         assert run(session, "find in -type f -perm -100") == ["in/bin/run"]
         cli("download", session, "in", tmp_path / session)
-        assert describe(tmp_path / session) == files
+        assert describe(tmp_path / session) == describe(tree)
 
     assert "skipped many/link" in cli("download", direct, "many", tmp_path).stderr  # It needs a second page.
-    assert len(list((tmp_path / "many").iterdir())) == 210
-    assert "blocked/bin/run" in cli("upload", direct, tree, "blocked", code=4).output
+    assert len(list((tmp_path / "many").iterdir())) == 3
+    archive = client.download_archive(direct, "many")
+    assert subprocess.check_output(["tar", "-t"], input=archive).split() == [b"many/", b"many/1", b"many/2", b"many/3"]
+    old_command = [Path(sys.executable).with_name("oah"), "session", "download", direct, "many", tmp_path / "old"]
+    subprocess.run(old_command, env=os.environ | env | {"PYTHONPATH": str(release)}, check=True)
+    assert len(list((tmp_path / "old").iterdir())) == 3
+    assert "blocked/plain" in cli("upload", direct, tree, "blocked", code=4).output
     cli("download", direct, "missing", tmp_path, code=3)
     assert "in/bin/run" in cli("show", pending, "--conversation").stdout
 
