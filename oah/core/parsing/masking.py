@@ -29,6 +29,23 @@ In other schemes, that word is usually a token.
 _URL_IN_TEXT = re.compile(r"\b[a-z][a-z0-9+._-]{0,40}://\S+", re.IGNORECASE)
 _SECRET_IN_TEXT = re.compile(r"""(password=|\bBearer (?=\S{16})|\boah(?:k_|r\.)(?=\w))(?:'[^']*'|[^\s&'"]+)""")
 
+_TOKEN_PREFIX = re.compile(r"sk-|gh[pousr]_|github_pat_|glpat-|xox[a-z]-|AKIA|AIza|oahk_")
+_HEX_TOKEN = re.compile(r"[0-9a-f]{32,}")
+_WORD = re.compile(r"[A-Za-z0-9]+")
+_SIGNS_OF_CHANCE = tuple(map(re.compile, ("[a-z]", "[A-Z]", "[0-9][A-Za-z]")))
+
+
+def looks_like_token(name: str) -> bool:
+    """Return whether a name is probably a generated credential, and not one that a person has chosen."""
+    longest = max(_WORD.findall(name), key=len, default="")
+    if _TOKEN_PREFIX.match(name):
+        return len(longest) >= 20 or _looks_random(name, min_length=26)
+    return _HEX_TOKEN.fullmatch(name) is not None or _looks_random(longest, min_length=32)
+
+
+def _looks_random(text: str, *, min_length: int) -> bool:
+    return len(text) >= min_length and all(each.search(text) for each in _SIGNS_OF_CHANCE)
+
 
 def mask_url(url: str) -> str:
     """Mask the credentials in a URL or a `keyword=value` connection string, whether or not it is valid."""

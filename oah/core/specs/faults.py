@@ -7,6 +7,7 @@ from typing import Any, get_args
 
 from pydantic import BaseModel
 
+from oah.core.parsing.masking import MASK, looks_like_token
 from oah.core.parsing.names import nearest_name
 
 _UNKNOWN_FIELD = "extra_forbidden"
@@ -16,9 +17,10 @@ _MAX_NAME_LENGTH = 200
 def summarize_faults(annotation: object, faults: Sequence[Mapping[str, Any]], *location: str) -> str:
     """Return "field: problem" for one of the errors in a value of this type.
 
-    An unknown field comes first, because a misspelled field also causes a missing one.
+    An unknown field comes first, because a misspelled field also causes a missing one. A validator's own message
+    comes next, because the other members of a union only report the wrong type.
     """
-    fault = min(faults, key=lambda each: each["type"] != _UNKNOWN_FIELD)
+    fault = min(faults, key=lambda each: (each["type"] != _UNKNOWN_FIELD, each["type"] != "value_error"))
     path, known = list(location), dict(_list_fields(annotation))
     siblings = known
     for part in fault["loc"]:
@@ -36,8 +38,9 @@ def summarize_faults(annotation: object, faults: Sequence[Mapping[str, Any]], *l
 
 
 def shorten_name(part: object) -> str:
-    """Return one part of an error's location. The sender chose it, so it can be as long as the document."""
-    return str(part)[:_MAX_NAME_LENGTH]
+    """Return one part of an error's location. The sender chose it, so it can be very long, or a credential."""
+    name = str(part)[:_MAX_NAME_LENGTH]
+    return MASK if looks_like_token(name) else name
 
 
 def fault_message(fault: Mapping[str, Any]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Annotated, Self
 
-from pydantic import AfterValidator, BeforeValidator, Field, model_validator
+from pydantic import AfterValidator, BeforeValidator, Field, ValidationInfo, model_validator
 
 from oah.core.model.dispatch.lane import NAME_PATTERN
 from oah.core.model.repositories.environment_file import FILE_NAME, MAX_FILE_BYTES
@@ -15,11 +15,12 @@ from oah.core.model.repositories.repository import (
     DEFAULT_FIX_TURNS,
     SESSION_PLACEHOLDER,
 )
-from oah.core.model.sessions.session import is_secret_name
+from oah.core.model.sessions.session import MISPLACED_CREDENTIAL, is_secret_name
 from oah.core.model.storage.home import is_valid_git_ref
 from oah.core.parsing.git_url import name_or_url, parse_git_url
+from oah.core.parsing.masking import looks_like_token
 from oah.core.parsing.patch import DIFF_ID_PATTERN
-from oah.core.specs.base import Body, Number
+from oah.core.specs.base import STORED, Body, Number
 from oah.core.specs.bounded import BoundedModel
 from oah.core.specs.hosts import HostList
 
@@ -77,11 +78,18 @@ def _check_secret(name: str) -> str:
     return name
 
 
+def _refuse_credential(name: str, info: ValidationInfo) -> str:
+    if info.context != STORED and looks_like_token(name):
+        raise ValueError(MISPLACED_CREDENTIAL)
+    return name
+
+
 _Url = Annotated[str, Field(max_length=2000), AfterValidator(_check_url)]
 _Ref = Annotated[str, AfterValidator(_check_ref)]
 _Branch = Annotated[str, AfterValidator(_check_branch)]
 RepositoryPath = Annotated[str, Field(max_length=1000), AfterValidator(_check_path)]
-SecretName = Annotated[str, AfterValidator(_check_secret)]
+_NoCredential = Annotated[str, AfterValidator(_refuse_credential)]
+SecretName = Annotated[_NoCredential, AfterValidator(_check_secret)]
 Text = Annotated[str, Field(max_length=20_000, pattern=r"^[^\x00]*$")]
 RepositoryNames = Annotated[list[Annotated[str, AfterValidator(_check_name)]], Field(max_length=50)]
 STORED_FIELDS = ("env", "reads", "environment_branches", "team_skills", "sensitive_files")
@@ -91,7 +99,7 @@ STORED_FIELDS = ("env", "reads", "environment_branches", "team_skills", "sensiti
 class SecretRef(BoundedModel):
     """A reference to a secret, resolved for each run."""
 
-    secret: str = Field(description="Name of a secret of the workspace or the worker.")
+    secret: _NoCredential = Field(description="Name of a secret of the workspace or the worker.")
 
 
 class RepositoryFields(Body):

@@ -6,7 +6,8 @@ from contextlib import suppress
 from dataclasses import replace
 
 from oah.core.model.ids import WorkspaceId
-from oah.core.model.sessions.session import Session, guarded_secret_names, is_secret_name
+from oah.core.model.sessions.session import MISPLACED_CREDENTIAL, Session, guarded_secret_names, is_secret_name
+from oah.core.parsing.masking import looks_like_token
 from oah.core.parsing.secret_mask import MIN_SECRET_BYTES, RUN_KEY_MASK, SecretMask
 from oah.core.policy.access import admission
 from oah.core.policy.providers.proxy_routes import is_header_value, parse_origin
@@ -37,6 +38,8 @@ class WorkspaceSecrets:
         validate_secret_name(name)
         admission.validate_text(value, field_name="value", limit=MAX_VALUE_BYTES, empty=False)
         existing = self._store.list_secrets(workspace_id)
+        if looks_like_token(name) and all(each.name != name for each in existing):
+            raise InvalidRequest(MISPLACED_CREDENTIAL, code="invalid_secret_name")
         origin = None if origin is None else parse_origin(origin)
         is_bound = origin is not None or any(each.name == name and each.origin for each in existing)
         if is_bound and not is_header_value(value.strip()):

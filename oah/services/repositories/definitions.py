@@ -63,7 +63,7 @@ def apply_stored_fields(
         return spec
     name = spec.repository.name
     definition = {} if name is None else store.list_repositories(workspace_id).get(name, {})
-    stored_env = SessionSpec.parse({"env": definition["env"]}).env if "env" in definition else {}
+    stored_env = SessionSpec.parse_stored({"env": definition["env"]}).env if "env" in definition else {}
     pool = requested.pool or spec.repository.pool or definition.get("pool") or spec.pool
     return spec.model_copy(update={"pool": pool, "env": {**spec.env, **stored_env, **requested.env}})
 

@@ -135,7 +135,7 @@ class WatchService:
             return None
 
     def _prepare_session(self, workspace_id: WorkspaceId, name: str, fields: Mapping[str, Any]) -> Session:
-        spec = SessionSpec.parse({**fields, "repository": {"name": name}}, "session")
+        spec = SessionSpec.parse_stored({**fields, "repository": {"name": name}}, "session")
         session = sessions.prepare(
             self.store, self.clock, self.ids, spec, workspace_id=workspace_id, agents=self.agents, rules=self.rules
         )

@@ -41,7 +41,7 @@ class SessionPreparer:
         if action.base is not None:
             repository |= {"ref": action.base, "base": action.base}
         title = one_line(item.title, self.rules.title_bytes // 4) or str(item.ref)
-        spec = SessionSpec.parse({**watch.session, "repository": repository, "labels": labels, "title": title})
+        spec = SessionSpec.parse_stored({**watch.session, "repository": repository, "labels": labels, "title": title})
         session = sessions.prepare(
             self.store,
             self.clock,

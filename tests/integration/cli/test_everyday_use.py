@@ -100,9 +100,10 @@ def test_secret_comes_from_the_directory_with_the_workspace_name() -> None:
         assert output("run", "submit", session, 'echo "[$TOK]"', "--wait") == expected
 
 
-@pytest.mark.parametrize(("value", "code"), [("sk-abc123", 0), ("sk-" + "abc123" * 8, 2)])
-def test_credential_passed_as_a_secret_name_is_reported(value: str, code: int) -> None:
-    message = call("session", "create", "--agent", "shell", "--secret", f"KEY={value}", code=code).stderr
+@pytest.mark.parametrize("prefix", ["KEY=", ""])
+def test_credential_passed_as_a_secret_name_is_refused(prefix: str) -> None:
+    value = "sk-" + "abc123" * 8
+    message = call("session", "create", "--agent", "shell", "--secret", prefix + value, code=2).stderr
     assert "looks like a credential" in message
     assert value not in message
 

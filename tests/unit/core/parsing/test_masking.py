@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from oah.core.parsing.masking import mask_text, mask_url
+from oah.core.parsing.masking import looks_like_token, mask_text, mask_url
 from oah.runtime.logging import JsonFormatter, TextFormatter
 
 
@@ -71,3 +71,33 @@ def test_logs_mask_messages_fields_and_tracebacks(formatter: logging.Formatter) 
     line = formatter.format(record)
     assert "hunter2" not in line
     assert line.count("redis://:***@h") == 4
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "ghp_" + "a" * 36,
+        "sk-ant-api03-" + "Dummy1x_" * 9,
+        "glpat-Dummy1x-Dummy1x_Dumm",
+        "AKIA" + "DUMMY123" * 2,
+        "0123456789abcdef" * 2 + "01234567",
+        "whsec_" + "Dummy1xx" * 4,
+    ],
+)
+def test_token_is_recognized(text: str) -> None:
+    assert looks_like_token(text)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "GITHUB_TOKEN",
+        "sk-prod",
+        "ghp_deploy_token_of_the_shop_2027",
+        "tenant_" + "0123456789abcdef" * 2,
+        "ProductionDatabaseAdministratorPassword2",
+        "123e4567-e89b-12d3-a456-426614174000",
+    ],
+)
+def test_name_is_no_token(name: str) -> None:
+    assert not looks_like_token(name)

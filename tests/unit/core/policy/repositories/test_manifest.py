@@ -70,7 +70,7 @@ def test_export_is_read_back_unchanged():
         (f"{DEFAULTS}watch.run.max_tokens = 0", "line 8: repositories.a.watch.run.max_tokens"),
         (f'{DEFAULTS}watch = "yes"', "line 8: repositories.a.watch"),
         (f'{DEFAULTS}[repositories.a.env]\ncheck = "a"', "line 9: check is among the variables"),
-        (f'{DEFAULTS}api_secret = "ghp_{"a" * 36}"', "line 8: api_secret looks like a credential$"),
+        (f'{DEFAULTS}api_secret = "ghp_{"a" * 36}"', "line 8: repositories.a.api_secret: .*looks like a credential"),
         (f"{DEFAULTS}[repositories.a]", "line 8: Cannot declare"),
         (f"{DEFAULTS}[repositories.b]", "line 8: b has no url"),
         (f"{DEFAULTS}[repositories.Shop]", "line 8: 'Shop' is not a valid"),
