@@ -32,8 +32,9 @@ def format_patch_line(line: str) -> str:
 
 
 def list_files(files: Iterable[FilePatch], *, err: bool) -> None:
-    """Print each file with its kind of change and its line counts."""
+    """Print each file with its kind of change, its line counts and any note about its mode."""
     for file in files:
         counts = "binary" if file.binary else f"+{file.insertions} -{file.deletions}"
         name = f"{file.old_path} -> {file.path}" if file.old_path else file.path
-        click.echo(f"{file.change:<9}{counts:<13} {format_cell(name)}", err=err)
+        note = f" ({file.mode_note.replace('_', ' ')})" if file.mode_note else ""
+        click.echo(f"{file.change:<9}{counts:<13} {format_cell(name)}{note}", err=err)

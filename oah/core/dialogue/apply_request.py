@@ -55,7 +55,9 @@ def _read_sides(file: FilePatch) -> tuple[str, str]:
     The new text starts with a note for each change that has no lines, such as a rename or a new mode.
     """
     header, _, hunks = file.text.decode(errors="replace").partition("\n@@ ")
-    facts = [f"[{line}]" for line in header.split("\n") if line.startswith(("rename from", "new mode", "deleted file"))]
+    facts = [f"[{line}]" for line in header.split("\n") if line.startswith(("rename from", "deleted file"))]
+    if file.mode_note:
+        facts.append(f"[{file.mode_note.replace('_', ' ')}]")
     facts += ["[binary content]"] * file.binary
     lines = [" ..." if line.startswith("@@ ") else line for line in hunks.split("\n")[1:]]
     old = [line[1:] for line in lines if line.startswith((" ", "-"))]

@@ -110,6 +110,7 @@ def _file_documents(patch: bytes) -> Iterator[documents.ChangedFile]:
             "path": file.path,
             "old_path": file.old_path,
             "change": file.change,
+            "mode_note": file.mode_note,
             "binary": file.binary,
             "insertions": file.insertions,
             "deletions": file.deletions,
