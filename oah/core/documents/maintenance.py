@@ -83,7 +83,7 @@ class RequeueResult(TypedDict):
     dry_run: Annotated[bool, "Whether this is only a preview."]
     job: Annotated[Job | None, "Job to poll, for a filter or a long list."]
     total: NotRequired[Annotated[int, "Number of runs requeued, or matched in a preview."]]
-    items: NotRequired[Annotated[list[RequeueEntry], "Outcome for each given ID."]]
+    items: NotRequired[Annotated[list[RequeueEntry], "Outcome for each given ID, or for each run of `sample`."]]
     sample: NotRequired[Annotated[list[Run], "Some matches of a previewed filter."]]
     causes: NotRequired[Annotated[list[RequeueCause], "All matches of a previewed filter, the largest group first."]]
     dry_run_id: NotRequired[Annotated[str, "In a dry run, the ID with which a request confirms it."]]

@@ -164,3 +164,32 @@ def test_dead_letter_that_fails_differently_after_its_selection_is_left_alone(ap
     else:
         assert "no longer matches" in result["items"][0]["error"]["message"]
     assert api.store.dead_letters.get_dead_letter("dlq_1", None).state == "dead"
+
+
+@pytest.mark.parametrize("only_if", [None, {"status": "queued"}])
+def test_dry_run_of_a_cancel_gives_the_results_of_the_cancel(api, only_if):
+    client, runs = api.client(), submit_runs(api, 3)
+    api.start(runs[0]["session_id"])
+    api.work(runs[1]["session_id"])
+    previewed = client.cancel_many(runs, only_if=only_if, force=True, dry_run=True)
+    assert [(client.run(run)["cancel_requested_by"]) for run in runs] == [None] * 3
+    results = [each["result"] for each in client.cancel_many(runs, only_if=only_if)]
+    assert results == [each["result"] for each in previewed]
+    assert results == ["skipped" if only_if else "signalled", "too_late", "removed"]
+
+
+def test_dry_run_of_a_filter_gives_each_sampled_runs_outcome(api):
+    client, (closed, kept) = api.client(), submit_runs(api, 2)
+    client.cancel_many([closed, kept])
+    client.close_session(closed["session_id"])
+    outcomes = {closed["id"]: "session_closed", kept["id"]: "requeued"}
+    preview = client.requeue_many(filter={"status": "cancelled"}, dry_run=True)
+    assert {each["id"]: each["outcome"] for each in preview["items"]} == outcomes
+    table = invoke(api, "requeue", "--status", "cancelled", "--dry-run", answer=None).stdout
+    assert all(outcome in line for line in table.splitlines() for run, outcome in outcomes.items() if run in line)
+
+
+def test_filter_that_names_the_default_statuses_is_not_empty(api):
+    assert api.client().requeue_many(filter={"status": ["failed", "timed_out"]}, dry_run=True)["total"] == 0
+    with pytest.raises(InvalidRequest, match="the filter is empty"):
+        api.client().requeue_many(filter={"workspace": "default"}, dry_run=True)

@@ -25,7 +25,7 @@ from oah.adapters.sql.runs.runs import cancel_locked_runs, load_runs
 from oah.adapters.sql.runs.session_audit import audit_session, was_open
 from oah.adapters.sql.schema.runs import runs
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
-from oah.core.model.runs.run import RunKind, StopReason
+from oah.core.model.runs.run import Run, RunKind, RunStatus, StopReason
 from oah.errors import NotFound
 from oah.ports.store.protocol import CancelReply, CancelResult
 from oah.ports.store.types import RunSelection
@@ -51,9 +51,7 @@ class CancellationRepository(Repository):
     ) -> list[CancelReply]:
         require_storable(by=by)
         with self._database.read() as connection:
-            selected = in_values(connection, runs.c.id, run_ids)
-            if workspace_id is not None:  # The concatenation keeps SQLite on the primary key.
-                selected &= runs.c.workspace_id.concat("") == workspace_id
+            selected = _select_ids(connection, run_ids, workspace_id)
             session_ids = _find_tree_sessions(connection, self._database.statements(connection), selected)
 
         def cancel(transaction: Transaction) -> list[CancelReply]:
@@ -65,6 +63,24 @@ class CancellationRepository(Repository):
             return replies
 
         return self._with_locks(session_ids, cancel)
+
+    def preview_cancel(
+        self, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, only_if: RunSelection | None = None
+    ) -> list[CancelReply]:
+        with self._database.read() as connection:
+            selected = _select_ids(connection, run_ids, workspace_id)
+            matching = set(_list_matching(connection, selected, only_if or RunSelection()))
+            covered = _find_covered(self._database.statements(connection), list(matching))
+            found = load_runs(connection, selected)
+
+        def predict(run: Run) -> CancelResult:
+            if run.id not in matching:
+                return _explain_unchanged(run)
+            if run.status.terminal and not covered.get(run.id):
+                return CancelResult.TOO_LATE
+            return CancelResult.REMOVED if run.status is RunStatus.QUEUED else CancelResult.SIGNALLED
+
+        return [CancelReply(run, predict(run)) for run in found]
 
     def cancel_session(self, session_id: SessionId, *, by: str, children_of: RunId | None = None) -> list[CancelReply]:
         require_storable(by=by)
@@ -117,6 +133,23 @@ def _audit(connection: Connection, replies: Iterable[CancelReply], named: Contai
         write_audit_entries(connection, entries)
 
 
+def _select_ids(
+    connection: Connection, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None
+) -> ColumnElement[bool]:
+    selected = in_values(connection, runs.c.id, run_ids)
+    if workspace_id is not None:  # The concatenation keeps SQLite on the primary key.
+        selected &= runs.c.workspace_id.concat("") == workspace_id
+    return selected
+
+
+def _list_matching(connection: Connection, roots: ColumnElement[bool], only_if: RunSelection) -> list[RunId]:
+    return list(connection.scalars(select(runs.c.id).where(roots, *match_selection(connection, only_if))))
+
+
+def _explain_unchanged(run: Run) -> CancelResult:
+    return CancelResult.TOO_LATE if run.status.terminal else CancelResult.SKIPPED
+
+
 def _find_tree_sessions(connection: Connection, sql: Statements, selected: ColumnElement[bool]) -> set[SessionId]:
     """Return the sessions of the selected runs and of their unfinished descendants."""
     roots = {row.id: row.session_id for row in connection.execute(select(runs.c.id, runs.c.session_id).where(selected))}
@@ -128,12 +161,10 @@ def _cancel_matching(
 ) -> list[CancelReply]:
     """Cancel the trees of the roots that match `only_if`, and report the other roots unless such a tree has them."""
     connection = transaction.connection
-    matching = list(connection.scalars(select(runs.c.id).where(roots, *match_selection(connection, only_if))))
+    matching = _list_matching(connection, roots, only_if)
     replies = _cancel_trees(transaction, in_values(connection, runs.c.id, matching), by=by)
     others = load_runs(connection, roots, ~in_values(connection, runs.c.id, [each.run.id for each in replies]))
-    return replies + [
-        CancelReply(run, CancelResult.TOO_LATE if run.status.terminal else CancelResult.SKIPPED) for run in others
-    ]
+    return replies + [CancelReply(run, _explain_unchanged(run)) for run in others]
 
 
 def _cancel_trees(transaction: Transaction, roots: ColumnElement[bool], *, by: str) -> list[CancelReply]:

@@ -29,6 +29,12 @@ class CancellationStore(Protocol):
         """
         ...
 
+    def preview_cancel(
+        self, run_ids: Sequence[RunId], workspace_id: WorkspaceId | None, *, only_if: RunSelection | None = None
+    ) -> list[CancelReply]:
+        """Return the unchanged runs with the results that `cancel_runs` would give each of them alone."""
+        ...
+
     def cancel_session(self, session_id: SessionId, *, by: str, children_of: RunId | None = None) -> list[CancelReply]:
         """Close a session and cancel its runs, or only those whose parent is `children_of`."""
         ...

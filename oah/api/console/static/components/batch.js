@@ -12,7 +12,7 @@ const OUTCOMES = {
   removed: "Cancelled",
   signalled: "Stopping",
   too_late: "Skipped: already finished",
-  skipped: "Skipped: changed since the preview",
+  skipped: "Skipped: changed since it was listed",
   invalid_status: "Skipped: not finished",
   answered: "Skipped: its bus request has its final response",
   session_closed: "Skipped: session is closed",
@@ -23,31 +23,41 @@ const MAX_ROWS = 200;
 
 const idsOf = (rows) => rows.map((row) => row.id);
 
-async function cancelAll(preview, only_if) {
-  const planned = preview.items.filter(({ outcome }) => outcome === "cancelled");
-  const { items } = await post("runs/cancel", { run_ids: idsOf(planned), only_if });
-  const results = new Map(items.map(({ id, result }) => [id, result]));
-  const resolve = ({ id, outcome }) => (outcome === "cancelled" ? (results.get(id) ?? "not_found") : outcome);
-  return { items: preview.items.map((item) => ({ id: item.id, outcome: resolve(item) })) };
+/** Return those of a list's parameters that a run can stop matching. */
+const toCondition = (/** @type {Record<string, string>} */ { status, recovery_state, error_code, worker, label }) => ({
+  status: status?.split(","),
+  recovery_state,
+  error_code,
+  worker,
+  label,
+});
+
+/** Cancel runs, and return the server's result for each by its ID. */
+async function sendCancel(runs, options) {
+  const { items } = await post("runs/cancel", { run_ids: idsOf(runs), ...options });
+  return new Map(items.map(({ id, result }) => [id, result]));
 }
 
-// `preview` and `apply` resolve to `{items: [{id, outcome, error}]}`. `apply` may return `{job}` instead.
-// It gets the preview that was shown, and acts on nothing else.
-export const CANCEL = {
+// An operation's `preview` and `apply` resolve to `{items: [{id, outcome, error}]}`. `apply` may return `{job}` instead.
+// The outcomes come from the server. `apply` gets the preview that was shown, and acts on nothing else.
+
+/** Cancel the selected runs of a list, except those that have left its `filter` since. */
+export const cancelListed = (filter = {}) => ({
   verb: "Cancel",
   noun: "run",
   success: "cancelled",
   note: "Active runs are interrupted. Their unfinished child runs are cancelled too.",
-  preview: (runs) => ({
-    items: runs.map((run) => ({ id: run.id, outcome: isFinished(run) ? "too_late" : "cancelled" })),
-  }),
-  apply: ({ preview }) => cancelAll(preview),
-};
-
-/** Cancel the selected runs of a list, except those that have left its `status` filter since. */
-export const cancelListed = ({ status }) => ({
-  ...CANCEL,
-  apply: ({ preview }) => cancelAll(preview, status ? { status: status.split(",") } : undefined),
+  async preview(runs) {
+    const results = await sendCancel(runs, { only_if: toCondition(filter), dry_run: true });
+    const plan = (result = "not_found") => (["removed", "signalled"].includes(result) ? "cancelled" : result);
+    return { items: runs.map(({ id, input }) => ({ id, input, outcome: plan(results.get(id)) })) };
+  },
+  async apply({ preview: { items } }) {
+    const planned = items.filter(({ outcome }) => outcome === "cancelled");
+    const results = await sendCancel(planned, { only_if: toCondition(filter) });
+    const resolve = ({ id, outcome }) => (outcome === "cancelled" ? (results.get(id) ?? "not_found") : outcome);
+    return { items: items.map((item) => ({ ...item, outcome: resolve(item) })) };
+  },
 });
 
 async function listUnfinished(filter) {
@@ -63,11 +73,8 @@ async function listUnfinished(filter) {
 
 /** Cancel the unfinished runs of all pages of a list. Its `filter` has the parameters of the list's URL. */
 export const cancelMatching = (filter) => ({
-  ...CANCEL,
-  async preview() {
-    const runs = await listUnfinished(filter);
-    return { items: runs.map(({ id, input }) => ({ id, input, outcome: "cancelled" })) };
-  },
+  ...cancelListed(filter),
+  preview: async () => cancelListed(filter).preview(await listUnfinished(filter)),
   async apply(request) {
     const result = await cancelListed(filter).apply(request);
     const listed = new Set(idsOf(request.preview.items));
@@ -75,32 +82,39 @@ export const cancelMatching = (filter) => ({
   },
 });
 
-export const REQUEUE = {
+const REQUEUE = {
   verb: "Requeue",
   noun: "run",
   success: "requeued",
   note: "Each run starts again at the end of its session's queue, on files that may include part of its earlier work.",
   asksReason: true,
-  preview: (runs) => post("runs/requeue", { run_ids: idsOf(runs), dry_run: true }),
-  async apply({ preview: { items, dry_run_id }, reason, start, only_if }) {
-    if (!start || start === "repeat") return post("runs/requeue", { run_ids: idsOf(items), dry_run_id, reason, only_if });
+};
+
+/** Return a time just after the latest end that the rows show. A run that ends after it is not the one that was shown. */
+const afterLastEnd = (runs) => new Date(Math.max(0, ...runs.map((run) => Date.parse(run.ended_at) || 0)) + 1).toISOString();
+
+/** Requeue the selected runs of a list, except those that have left its `filter` or have run again since. */
+export const requeueListed = (filter = {}) => ({
+  ...REQUEUE,
+  async preview(runs) {
+    const selection = { run_ids: idsOf(runs), only_if: { ...toCondition(filter), until: afterLastEnd(runs) } };
+    return { ...(await post("runs/requeue", { ...selection, dry_run: true })), selection };
+  },
+  async apply({ preview: { items, selection, dry_run_id }, reason, start }) {
+    if (!start || start === "repeat") return post("runs/requeue", { ...selection, dry_run_id, reason });
     const run = await postOnce(`runs/${items[0].id}/requeue`, { reason, start, attempt: items[0].attempt });
     return { items: [{ ...run, outcome: "requeued" }] };
   },
-};
-
-/** Requeue the selected runs of a list, except those that have left `filter` since. */
-export const requeueListed = (filter) => ({
-  ...REQUEUE,
-  apply: (request) => REQUEUE.apply({ ...request, only_if: filter }),
 });
 
 export const requeueMatching = (filter) => ({
   ...REQUEUE,
   async preview() {
-    const { causes, sample, dry_run_id } = await post("runs/requeue", { filter, dry_run: true });
-    const total = causes.reduce((sum, { runs, closed }) => sum + runs - closed, 0);
-    return { total, dry_run_id, items: sample.map(({ id, input }) => ({ id, input, outcome: "requeued" })) };
+    const { causes, sample, items, dry_run_id } = await post("runs/requeue", { filter, dry_run: true });
+    const sum = (name) => causes.reduce((total, cause) => total + cause[name], 0);
+    const [session_closed, answered] = [sum("closed"), sum("answered")];
+    const totals = { requeued: sum("runs") - session_closed - answered, session_closed, answered };
+    return { totals, dry_run_id, items: items.map((item, index) => ({ ...item, input: sample[index].input })) };
   },
   apply: ({ preview: { dry_run_id }, reason }) => post("runs/requeue", { filter, dry_run_id, reason }),
 });
@@ -114,7 +128,8 @@ export const REDRIVE = {
   apply: ({ preview: { items, dry_run_id } }) => post("dead-letters/redrive", { ids: idsOf(items), dry_run_id }),
 };
 
-function Outcomes({ items, rows = [], planned }) {
+/** `totals` has the number of items with each outcome, if `items` is only a sample. */
+function Outcomes({ items, totals = {}, rows = [], planned }) {
   const describe = (item) => {
     const row = rows.find(({ id }) => id === item.id) ?? item;
     return html`<span class="clip"><span class="id">${shortId(row.subject ?? row.id)}</span><span
@@ -126,9 +141,13 @@ function Outcomes({ items, rows = [], planned }) {
   };
   const columns = { Item: describe, [planned ? "Preview" : "Result"]: outcome };
   const shown = items.slice(0, MAX_ROWS);
-  const hidden = Map.groupBy(items.slice(MAX_ROWS), outcome);
+  const hidden = [...Map.groupBy(items.slice(MAX_ROWS), outcome)].map(([text, group]) => ({ text, more: group.length }));
+  for (const [name, total] of Object.entries(totals)) {
+    const more = total - items.filter((item) => item.outcome === name).length;
+    if (more > 0) hidden.push({ text: outcome({ outcome: name, error: null }), more });
+  }
   return html`<div class="card"><${Table} rows=${shown} columns=${columns} empty="No items" /></div>
-    ${[...hidden].map(([text, group]) => html`<p class="muted">And ${number(group.length)} more: ${text}</p>`)}`;
+    ${hidden.map(({ text, more }) => html`<p class="muted">And ${number(more)} more: ${text}</p>`)}`;
 }
 
 function JobProgress({ id }) {
@@ -174,12 +193,11 @@ function BatchDialog({ operation, rows, onDone }) {
     <//>`;
   }
   const items = preview.data?.items ?? [];
-  const total = preview.data?.total ?? items.filter((item) => item.outcome === success).length;
+  const total = preview.data?.totals?.[success] ?? items.filter((item) => item.outcome === success).length;
   return html`<${Dialog} title="${verb} ${noun}s" confirm="${verb} ${count(total, noun)}" action=${action}
     disabled=${!total}>
     ${items[0]?.files ? html`<${StartChoice} files=${items[0].files} />` : html`<p class="muted">${operation.note}</p>`}
-    <${Loaded} resource=${preview}>${() => html`<${Outcomes} items=${items} rows=${rows} planned=${success} />`}<//>
-    ${total > items.length && html`<p class="muted">And ${number(total - items.length)} more.</p>`}
+    <${Loaded} resource=${preview}>${({ totals }) => html`<${Outcomes} items=${items} totals=${totals} rows=${rows} planned=${success} />`}<//>
     ${operation.asksReason &&
     html`<label class="field">Reason for the audit log (optional)<input name="reason" /></label>`}
   <//>`;

@@ -12,7 +12,7 @@ import {
   Tabs,
   Time,
 } from "../components/basics.js";
-import { BatchButton, CANCEL, DismissButton, REQUEUE } from "../components/batch.js";
+import { BatchButton, cancelListed, DismissButton, requeueListed } from "../components/batch.js";
 import { Diff } from "../components/diff.js";
 import { Playback } from "../components/playback.js";
 import { Reply, RunNotices } from "../components/reply.js";
@@ -85,7 +85,7 @@ function Summary(/** @type {Props} */ { run }) {
 const TABS = { summary: Summary, diff: Diff, terminal: LiveTerminal, playback: Playback };
 
 function RunView(/** @type {Props} */ { run }) {
-  const [operation, scope] = isFinished(run) ? [REQUEUE, "operate"] : [CANCEL, "run"];
+  const [operation, scope] = isFinished(run) ? [requeueListed(), "operate"] : [cancelListed(), "run"];
   return html`<${PageHeader} title="Run ${shortId(run.id)}" state=${runState(run)} description=${html`<span
     class="id">${run.id}</span>`}>
       <a class="button" href="#/sessions/${run.session_id}">Open session</a>

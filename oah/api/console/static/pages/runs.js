@@ -1,6 +1,6 @@
 // The list of runs, with filters and batch actions.
 import { Card, PageHeader } from "../components/basics.js";
-import { BatchButton, cancelListed, cancelMatching, REQUEUE, requeueMatching } from "../components/batch.js";
+import { BatchButton, cancelListed, cancelMatching, requeueListed, requeueMatching } from "../components/batch.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import {
   Filters,
@@ -33,23 +33,25 @@ function Counts() {
     .map(link);
 }
 
+/** A filter cannot requeue a completed run. */
+const REQUEUEABLE = ["failed", "timed_out", "cancelled"];
 const UNIT_MS = { m: 60_000, h: 3_600_000, d: 86_400_000 };
 
 /** Turn a list's parameters into a requeue's filter. The list's `since` means a run's creation, and a requeue's its end. */
-function toRequeueFilter(/** @type {Record<string, string>} */ { since, status, ...filter }) {
+function toRequeueFilter(/** @type {Record<string, string>} */ { since, status = "failed,timed_out", ...filter }) {
   const [, amount, unit] = /^(\d+)([mhd])$/.exec(since) ?? [];
   const created_after = unit ? new Date(Date.now() - Number(amount) * UNIT_MS[unit]).toISOString() : since;
-  return { ...filter, created_after, status: status?.split(",").filter((each) => !UNFINISHED.includes(each)) };
+  return { ...filter, created_after, status: status.split(",").filter((each) => REQUEUEABLE.includes(each)) };
 }
 
 /** The actions on all pages of a filtered list. Each is offered if the status filter leaves runs for it. */
 function MatchingActions({ query: { cursor: _cursor, limit: _limit, ...filter } }) {
   if (!Object.keys(filter).length) return null;
-  const allows = (unfinished) => filter.status?.split(",").some((each) => UNFINISHED.includes(each) === unfinished) ?? true;
+  const allows = (statuses) => filter.status?.split(",").some((each) => statuses.includes(each)) ?? true;
   const requeue = requeueMatching(toRequeueFilter(filter));
   if (!filter.status) requeue.note += " Only failed and timed-out runs are included. For cancelled runs, set Status to Cancelled.";
-  return html`${can("run") && allows(true) && html`<${BatchButton} label="Cancel all matching" operation=${cancelMatching(filter)} />`}
-    ${can("operate") && allows(false) && html`<${BatchButton} label="Requeue all matching" operation=${requeue} />`}`;
+  return html`${can("run") && allows(UNFINISHED) && html`<${BatchButton} label="Cancel all matching" operation=${cancelMatching(filter)} />`}
+    ${can("operate") && allows(REQUEUEABLE) && html`<${BatchButton} label="Requeue all matching" operation=${requeue} />`}`;
 }
 
 export function Runs({ query }) {
@@ -78,7 +80,7 @@ export function Runs({ query }) {
         html`<span class="muted" role="status">${selection.rows.length} selected, updates paused</span>`
       }
       ${can("run") && html`<${BatchButton} operation=${cancelListed(query)} selection=${selection} />`}
-      ${can("operate") && html`<${BatchButton} operation=${REQUEUE} selection=${selection} />`}
+      ${can("operate") && html`<${BatchButton} operation=${requeueListed(query)} selection=${selection} />`}
       ${!selection.rows.length && html`<${MatchingActions} query=${query} />`}
     <//>
     <${Card}>
