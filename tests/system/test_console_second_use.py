@@ -320,3 +320,97 @@ def test_drain_ends_as_chosen_and_the_stopped_attempt_keeps_its_recording(page, 
     fleet.restart("worker-1")
     page.goto(f"#/runs/{run['id']}?tab=playback")
     expect(page.locator(".player")).to_contain_text("step2")
+
+
+def open_preview(page, label):
+    """Open a batch action, and return the cells with its verdicts."""
+    button(page, label).click()
+    return page.locator("dialog td:last-child")
+
+
+@pytest.mark.parametrize("status", ["", "&status=cancelled"])
+def test_selection_leaves_out_the_runs_that_have_changed_behind_the_frozen_list(page, client, status):
+    label = uuid4().hex
+    session = client.create_session(agent="noop", labels={"frozen": label})
+    succeeds, stays = (client.submit(session, "work", delay=3600) for _ in range(2))
+    client.cancel_many([succeeds, stays])
+    page.goto(f"#/runs?label=frozen%3D{label}{status}")
+    expect(page.locator("td .clip")).to_have_count(2)
+    page.get_by_label("Select all").check()
+    client.requeue(succeeds)
+    attempt = client.wait(succeeds)["attempt"]
+    verdicts = open_preview(page, "Requeue")
+    expect(verdicts).to_have_text(["Will be requeued", "Skipped: changed since it was listed"])
+    button(page, "Requeue 1 run").click()
+    expect(verdicts).to_have_text(["Requeued", "Skipped: changed since it was listed"])
+    assert (client.wait(stays)["status"], client.run(succeeds)["attempt"]) == ("completed", attempt)
+
+
+def test_previews_give_the_servers_verdict(page, client):
+    sessions = [client.create_session(agent="noop", labels={"verdict": "yes"}) for _ in range(2)]
+    runs = [client.submit(session, "work", delay=3600) for session in sessions]
+    page.goto("#/runs?label=verdict%3Dyes")
+    expect(page.locator("td .clip")).to_have_count(2)
+    page.get_by_label("Select all").check()
+    client.cancel(runs[0])
+    expect(open_preview(page, "Cancel")).to_have_text(["Will be cancelled", "Skipped: already finished"])
+
+    client.cancel(runs[1])
+    client.close_session(sessions[1])
+    page.goto("#/runs?label=verdict%3Dyes&status=cancelled")
+    expect(page.get_by_label("Status")).to_have_value("cancelled")
+    verdicts = open_preview(page, "Requeue all matching")
+    expect(verdicts.filter(has_text="Skipped: session is closed")).to_have_count(1)
+    expect(button(page, "Requeue 1 run")).to_be_enabled()
+
+
+def test_each_status_offers_only_the_actions_that_the_api_accepts(page):
+    page.goto("#/runs")
+    expect(page.get_by_label("Status")).to_be_visible()
+    statuses = page.get_by_label("Status").locator("option").evaluate_all("all => all.map((each) => each.value)")
+    offered = []
+    for status in reversed(statuses):  # The page starts with the first, so each step changes the field.
+        page.goto(f"#/runs?status={status}" if status else "#/runs?workspace=default")
+        expect(page.get_by_label("Status")).to_have_value(status)
+        for label in page.get_by_role("button", name="all matching").all_inner_texts():
+            offered.append(status)
+            button(page, label).click()
+            expect(page.locator("dialog .card, dialog [role=alert]")).to_have_count(1)
+            assert page.locator("dialog [role=alert]").count() == 0, (status, label)
+            button(page, "Close").click()
+    assert set(statuses) - set(offered) == {"completed"}
+
+
+def test_secret_fields_offer_the_stored_names_and_refuse_a_token(page, client):
+    client.set_secret("OFFERED", "dummy-value")
+    page.goto("#/settings")
+    button(page, "Add repository").click()
+    page.locator("[name=name]").fill("pasted")
+    page.locator("[name=url]").fill("https://git.example.test/pasted.git")
+    fields = page.locator("dialog [name$=secret]")
+    expect(page.locator("dialog datalist option[value=OFFERED]")).to_have_count(fields.count())
+    fields.first.fill("OFFERRED")
+    expect(page.get_by_role("dialog")).to_contain_text("No stored secret has this name")
+    fields.first.fill("ghp_" + "dummy1" * 6)
+    button(page, "Save").click()
+    expect(page.get_by_role("alert")).to_contain_text("looks like a credential")
+
+    page.goto("#/home")
+    page.get_by_text("More options").click()
+    page.get_by_label("Secrets").fill("A KEY=")
+    expect(page.locator("datalist option[value='A KEY=OFFERED']")).to_have_count(1)
+    client.delete_secret("OFFERED")
+
+
+@pytest.mark.parametrize("field", ["Address", "Directory on the worker"])
+def test_home_proposes_the_typed_address_again(page, tmp_path, field):
+    page.goto("#/home")
+    page.get_by_label("Prompt").fill("first")
+    page.locator("[name=agent]").select_option("noop")
+    page.locator("select[name=repository]").select_option(label="URL or directory…")
+    page.get_by_text("More options").click()
+    page.get_by_label(field).fill(str(tmp_path))
+    button(page, "Start").click()
+    page.wait_for_url("**/sessions/*")
+    page.goto("#/home")
+    expect(page.get_by_label("Address")).to_have_value(str(tmp_path))

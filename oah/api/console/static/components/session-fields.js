@@ -7,6 +7,7 @@ import { useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { ActionButton, ErrorNotice, Notice } from "./basics.js";
 import { Field, withoutBlanks } from "./dialog.js";
+import { SecretField } from "./secret-field.js";
 import { stateOptions } from "./table.js";
 
 const OTHER = "?";
@@ -14,8 +15,8 @@ const POLL_MS = 5000;
 
 const withDefault = (...values) => ({ "": "Default", ...stateOptions(...values) });
 const lastChoice = (workspace) => JSON.parse(localStorage.getItem(`oah.choice.${workspace}`)) ?? {};
-export const saveChoice = ({ workspace, agent, repository }) =>
-  localStorage.setItem(`oah.choice.${workspace}`, JSON.stringify({ agent, repository }));
+export const saveChoice = ({ workspace, agent, repository, cwd }) =>
+  localStorage.setItem(`oah.choice.${workspace}`, JSON.stringify({ agent, repository: repository ?? cwd }));
 
 function parsePairs(entries, form, convert) {
   return entries.filter(Boolean).map((entry) => {
@@ -45,15 +46,20 @@ export function toSession(values) {
   };
 }
 
-/** Return the places of a workspace, the selected one, and the pool that its repository asks for. */
+/**
+ * Return the places of a workspace, the selected one, and the pool that its repository asks for.
+ * A choice that is not among the places becomes the `address`, so that no other place takes over unnoticed.
+ */
 function usePlace(workspace, chosen = lastChoice(workspace.id).repository) {
   /** @type {{name?: string, pool?: string}[]} */
   const repositories = useApi("repositories", { workspace: workspace.id }, 0).data?.items;
   const places = listPlaces(workspace, repositories ?? [], remembered().project);
   const options = { ...Object.fromEntries(places), [OTHER]: "URL or directory…" };
-  const value = Object.hasOwn(options, chosen) ? chosen : places[0][0];
+  const isListed = Object.hasOwn(options, chosen);
+  const address = repositories && !isListed ? chosen : undefined;
+  const value = isListed ? chosen : address ? OTHER : places[0][0];
   const pool = repositories?.find(({ name }) => name === options[value])?.pool;
-  return { options, value, pool, loaded: Boolean(repositories) };
+  return { options, value, address, pool, loaded: Boolean(repositories) };
 }
 
 /** A list of the known places, with a text field for others. `elsewhere` says that an option names the place. */
@@ -125,7 +131,7 @@ export function SessionFields({ form }) {
   const lacksKey = offer?.missing_key && !`${secrets} ${entered.variables}`.includes(offer.missing_key);
   return html`<${WorkspaceField} workspace=${workspace} onChange=${track} />
     <div class="columns">
-      <${PlaceField} place=${place} address=${entered.repository} track=${track} elsewhere=${entered.cwd || entered.worktree} />
+      <${PlaceField} place=${place} address=${entered.repository ?? place.address} track=${track} elsewhere=${entered.cwd || entered.worktree} />
       <${Field} label="Agent" name="agent" required options=${agents} value=${agent} onChange=${track} />
     </div>
     <${ErrorNotice} error=${!error?.disconnected && error} />
@@ -140,7 +146,8 @@ export function SessionFields({ form }) {
         ${field("Model", "model")}
         ${field("Effort", "effort", { options: withDefault("low", "medium", "high", "xhigh", "max") })}
         ${field("Permissions", "permissions", { value: permissions, options: withDefault("ask", "edit", "all", "plan", "read_only") })}
-        ${field("Secrets", "secrets", { value: secrets, placeholder: "VARIABLE=SECRET_NAME" })}
+        <${SecretField} several workspace=${workspace.id} label="Secrets" name="secrets" value=${secrets} onInput=${track}
+          placeholder="VARIABLE=SECRET_NAME" />
         ${field("Instructions", "instructions", { rows: 2 })}
         ${field("Variables", "variables", { rows: 2, placeholder: "NAME=VALUE, one per line" })}
         ${field("Directory on the worker", "cwd")}

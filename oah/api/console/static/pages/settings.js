@@ -1,6 +1,7 @@
 // A workspace's repositories, secrets, keys, webhooks and budget.
 import { ActionButton, Badge, Card, Facts, Loaded, PageHeader, Tabs, Time } from "../components/basics.js";
 import { ConfirmButton, Field, FormButton, withoutBlanks } from "../components/dialog.js";
+import { SecretField } from "../components/secret-field.js";
 import { PagedTable, stateOptions } from "../components/table.js";
 import { get, patch, post, put, remove } from "../lib/api.js";
 import { can, workspaceName, workspaces } from "../lib/auth.js";
@@ -30,13 +31,15 @@ function RepositoryForm({ workspace, stored = /** @type {any} */ ({}), ...button
   }
   const field = (name, label, props) =>
     html`<${Field} name=${name} label=${label} defaultValue=${stored[name]} ...${props} />`;
+  const secret = (name, label) =>
+    html`<${SecretField} workspace=${workspace} name=${name} label=${label} defaultValue=${stored[name]} />`;
   return html`<${FormButton} about=${about(workspace)} ...${button} action=${save}>
     ${field("name", "Name", { required: true, readonly: Boolean(stored.name) })}
     ${field("url", "URL", { required: true, placeholder: "https://git.example.com/team/shop.git" })}
     <div class="columns">
-      ${field("secret", "Secret with the token or SSH key")}${field("ref", "Branch", { placeholder: "The default branch" })}
+      ${secret("secret", "Name of the secret with the token or SSH key")}${field("ref", "Branch", { placeholder: "The default branch" })}
       ${field("setup", "Setup command", { rows: 2 })}${field("check", "Check command", { rows: 2 })}
-      ${field("known_hosts", "SSH: host keys", { rows: 1 })}${field("api_secret", "SSH: secret for pull requests")}
+      ${field("known_hosts", "SSH: host keys", { rows: 1 })}${secret("api_secret", "SSH: name of the secret for pull requests")}
     </div>
   <//>`;
 }
