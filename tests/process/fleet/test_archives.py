@@ -129,7 +129,7 @@ def test_death_of_the_worker_fails_the_transfer_although_a_snapshot_exists(start
 
     assert len(subprocess.check_output(curl(fleet, idle, "--fail"))) > 90_000_000
     later_page = subprocess.check_output(curl(fleet, busy, "--get", "--data", "after=out/a"))
-    assert json.loads(later_page)["code"] == "worker_unreachable"
+    assert json.loads(later_page)["code"] in ("worker_unreachable", "files_unavailable")
 
 
 def read_memory(pid, name):

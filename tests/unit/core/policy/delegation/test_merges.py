@@ -111,6 +111,6 @@ def test_question_shows_each_file_or_else_its_size():
     patch = b"diff --git a/a b/a\nold mode 100644\nnew mode 100755\n@@ -1,2 +1,2 @@\n same\n-old\n+new\n"
     patch += b"diff --git a/b b/b\n@@ -0,0 +1 @@\n+" + b"x" * 200_000 + b"\n"
     assert list_edits(split_patch(patch)) == (
-        {"path": "a", "old": "same\nold\n", "new": "[new mode 100755]\nsame\nnew\n"},
+        {"path": "a", "old": "same\nold\n", "new": "[made executable]\nsame\nnew\n"},
         {"path": "b", "old": "", "new": "[too long to show: +1 -0]\n"},
     )
