@@ -9,6 +9,7 @@ import json
 import os
 import queue
 import re
+import subprocess
 import sys
 import threading
 import time
@@ -112,8 +113,10 @@ class Turn:
         """Ask for permission to run a command, and say whether it was given."""
         call = {"toolCallId": str(uuid.uuid4()), "title": "Bash", "kind": "execute", "rawInput": {"command": command}}
         self._update("tool_call", **call)
-        response = self._request("session/request_permission", toolCall=call, options=_CHOICES)
-        approved = response["outcome"].get("optionId") == "yes"
+        approved = _passes_hook(call["toolCallId"], "Bash", command=command)
+        if approved:
+            response = self._request("session/request_permission", toolCall=call, options=_CHOICES)
+            approved = response["outcome"].get("optionId") == "yes"
         self._update("tool_call_update", toolCallId=call["toolCallId"], status="completed" if approved else "failed")
         self.do_say(f"{'Approved' if approved else 'Refused'}: {command}")
 
@@ -126,6 +129,9 @@ class Turn:
     def do_write(self, argument: str) -> None:
         """Write a line to a file in the working directory."""
         name, _, text = argument.partition(" ")
+        if not _passes_hook(str(uuid.uuid4()), "Write", file_path=str(Path.cwd() / name), content=text + "\n"):
+            self.do_say(f"Refused: {name}")
+            return
         Path(name).parent.mkdir(parents=True, exist_ok=True)
         Path(name).write_text(text + "\n", encoding="utf-8")
 
@@ -171,6 +177,15 @@ class Turn:
             self._connection.send(id=message["id"], result={"outcome": "injected"})
             self.do_say(f"Steered: {message['params']['prompt'][0]['text']}")
         return message
+
+
+def _passes_hook(call_id: object, tool: str, **arguments: str) -> bool:
+    """Return whether the answer rules let a call go on. The hook may first wait for a person."""
+    if "STAND_IN_HOOK" not in os.environ:
+        return True
+    call = json.dumps({"tool_use_id": call_id, "tool_name": tool, "tool_input": arguments, "cwd": str(Path.cwd())})
+    command = ["/bin/sh", f"{os.environ['OAH_SCRATCH']}/guard"]
+    return subprocess.run(command, input=call.encode(), stdout=subprocess.DEVNULL, check=False).returncode == 0
 
 
 def _find_script(prompt: str) -> str:

@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+import os
 import re
 import signal
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -23,6 +25,7 @@ from tests.support.source import ROOT
 pytestmark = pytest.mark.expensive
 
 AGENT = "claude-code-direct"
+RULES = [{"action": "ask", "name": "risky", "matches": "risky"}, {"action": "deny", "matches": "forbidden"}]
 
 
 @pytest.fixture(scope="module")
@@ -32,6 +35,8 @@ def fleet():
         options = {"lease_seconds": 30, "recovery": "requeue_all", "ready_within": 120}
         with Fleet(directory, workers=1, starter=warm(), **options) as started:
             started.client.set_secret("ANTHROPIC_API_KEY", "a-dummy-key")
+            started.client.create_workspace("careful")
+            started.client.update_workspace("careful", answers=RULES)
             yield started
 
 
@@ -87,6 +92,22 @@ def test_stand_in_takes_production_options_and_keeps_its_conversation(client):
     result = client.execute("[[write out/a.txt hi]]\n[[history]]", session=KeyedSession("options"))
     assert json.loads(result["output"]) == ["[[options]]"]
     assert client.download_file(result["session_id"], "out/a.txt") == b"hi\n"
+
+
+def test_stand_in_keeps_the_workspaces_patterns_even_with_yes(fleet, client):
+    session = client.create_session(AGENT, workspace="careful", permissions="all")["id"]
+    prompt = "[[permission ls]]\n[[write forbidden x]]\n[[permission risky]]\n[[write risky.txt x]]"
+    command = [Path(sys.executable).with_name("oah"), "exec", "--session", session, "--yes", prompt]
+    env = {**os.environ, "OAH_API_URL": fleet.url, "OAH_API_KEY": fleet.key}
+    done = subprocess.run(command, input="yes\nno\n", env=env, text=True, capture_output=True)
+    assert done.returncode == 0, done.stderr
+    assert re.findall("(?:Approved|Refused): .*", done.stderr) == [
+        "Approved: ls",
+        "Refused: forbidden",
+        "Approved: risky",
+        "Refused: risky.txt",
+    ]
+    assert done.stderr.count("the rule 'risky' needs a person's answer") == 2
 
 
 @pytest.mark.parametrize(

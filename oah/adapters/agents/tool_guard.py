@@ -1,4 +1,4 @@
-"""A `PreToolUse` hook that refuses the tool calls which match a deny rule.
+"""A `PreToolUse` hook that refuses a tool call which matches a deny rule, and holds one for an `ask` rule.
 
 The agent's program runs this file before each call, so it imports nothing from OAH. Its arguments are the scratch
 directory and the directory that contains the re2 package.
@@ -7,14 +7,19 @@ directory and the directory that contains the re2 package.
 from __future__ import annotations
 
 import json
+import os
 import re
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-PATTERNS_FILE = "deny.json"
-DENIALS_FILE = "denied.jsonl"
+RULES_FILE = "rules.json"
+MATCHES_FILE = "matches.jsonl"
+HOLD_SECONDS = 1_900_000
+"""The hook then refuses the call. It must do so before the profile's `timeout`, at which the program would run it."""
+_POLL_SECONDS = 0.05
 _TARGET_KEYS = ("command", "file_path", "notebook_path", "path", "url")
 _CONTINUATION = re.compile(r"\\\r?\n\s*")
 
@@ -38,8 +43,23 @@ def _find_strings(value: Any) -> Iterator[str]:
             yield from _find_strings(each)
 
 
+def _record(scratch: Path, record: dict[str, Any]) -> None:
+    with (scratch / MATCHES_FILE).open("ab", buffering=0) as log:
+        log.write(json.dumps(record).encode() + b"\n")
+
+
+def _await_refusal(verdict: Path) -> str:
+    """Wait for the worker's verdict. Return the text of its refusal, which is empty for an approval."""
+    deadline = time.monotonic() + HOLD_SECONDS
+    while not verdict.exists():
+        if time.monotonic() > deadline or not verdict.parent.exists():
+            return "Nobody has approved this call, so it did not run."
+        time.sleep(_POLL_SECONDS)
+    return verdict.read_text(encoding="utf-8")
+
+
 def main() -> None:
-    """Check the call on standard input. Record a refusal for the worker, and explain it to the model."""
+    """Check the call on standard input. Record a match for the worker, and explain a refusal to the model."""
     scratch, libraries = map(Path, sys.argv[1:])
     sys.path.append(str(libraries))
     import re2  # noqa: PLC0415
@@ -47,12 +67,18 @@ def main() -> None:
     call = json.load(sys.stdin.buffer)
     text = describe_call(call["tool_name"], call["tool_input"])
     lines = {*text.splitlines(), *_CONTINUATION.sub("", text).splitlines()}  # as in `auto_answer.Rule.matches`
-    for pattern in json.loads((scratch / PATTERNS_FILE).read_bytes()):
-        if any(re2.search(pattern, line) for line in lines):
-            record = {"id": call.get("tool_use_id"), "name": call["tool_name"], "text": text}
-            with (scratch / DENIALS_FILE).open("ab", buffering=0) as log:
-                log.write(json.dumps(record).encode() + b"\n")
-            sys.exit("A rule of this workspace denies the call. Do not try to achieve its effect in another way.")
+    rules = json.loads((scratch / RULES_FILE).read_bytes())
+    matching = [rule for rule in rules if any(re2.search(rule["pattern"], line) for line in lines)]
+    record = {"id": call.get("tool_use_id"), "name": call["tool_name"], "text": text}
+    if any(rule["action"] == "deny" for rule in matching):
+        _record(scratch, record)
+        sys.exit("A rule of this workspace denies the call. Do not try to achieve its effect in another way.")
+    if matching:
+        verdict = f"verdict.{os.urandom(8).hex()}"
+        details = {"input": call["tool_input"], "cwd": call.get("cwd"), "rule": matching[0]["name"]}
+        _record(scratch, {**record, **details, "verdict": verdict})
+        if refusal := _await_refusal(scratch / verdict):
+            sys.exit(refusal)
 
 
 if __name__ == "__main__":

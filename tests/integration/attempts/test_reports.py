@@ -48,12 +48,13 @@ def test_worker_without_room_for_warm_agents_closes_each_one(site):
     assert site.agent.programs[0].closes
 
 
-def test_new_deny_rule_reaches_the_agent(site):
+@pytest.mark.parametrize("action", ["ask", "deny"])
+def test_new_pattern_reaches_the_agent(site, action):
     site.run()
-    site.client.update_workspace("default", answers=[{"action": "deny", "name": "no-rm", "matches": "rm"}])
+    site.client.update_workspace("default", answers=[{"action": action, "name": "no-rm", "matches": "rm"}])
     site.worker.skip(6)
     site.run()
-    assert [turn.spec.deny_patterns for turn in site.agent.turns] == [(), ("rm",)]
+    assert [[rule.pattern for rule in turn.spec.call_rules] for turn in site.agent.turns] == [[], ["rm"]]
 
 
 def test_secret_is_hidden_in_steps_questions_warnings_and_errors(site):

@@ -15,6 +15,7 @@ from oah.adapters.agents.host_client.connection import boottime
 from oah.adapters.agents.logs.checkpoint import REPEAT_NOTE
 from oah.adapters.agents.protocol import pipes
 from oah.core.model.storage.checkpoint import Approval, OpenTurn
+from oah.core.policy.runs.auto_answer import Action, CallRule
 from oah.errors import AgentError, InvalidRequest, LeaseError
 from oah.ports.agent import TurnRequest
 from oah.ports.store.fleet.commands import InputDelivery
@@ -393,7 +394,7 @@ def test_temporary_load_error_does_not_discard_the_conversation(harness: Bench) 
 
 
 def test_run_warns_if_deny_rules_cannot_be_enforced(harness: Bench) -> None:
-    agent = harness.open("minimal", deny_patterns=("rm",))
+    agent = harness.open("minimal", call_rules=(CallRule(Action.DENY, "no-rm", "rm"),))
     assert harness.turn(agent, "no tools").warnings == ()
     call = {"sessionUpdate": "tool_call", "toolCallId": "1", "status": "completed"}
     assert "deny rules" in harness.turn(agent, script(["update", call])).warnings[0]

@@ -26,6 +26,8 @@ MOVED = (
     "system/agents/test_conformance.py::*",
     "system/agents/test_daily_work.py::*",
     "system/agents/test_run_endings.py::*",
+    # Each driver keeps the level `all`, and Codex keeps a call about which it asks too.
+    "system/agents/test_answer_rules.py::*",
     # Claude Code keeps a prompt with its own switch, and one with an escaped path.
     "system/agents/test_prompt_text.py::*",
     # The direct profiles keep a saved approval and a removed model.
@@ -265,6 +267,10 @@ KEPT = (
     *(
         f"system/agents/test_daily_work.py::*[claude-code-direct:{cell}]"
         for cell in ("allow_rule", "deny_rule", "output_limit", "output_schema", "plan_mode", "questions")
+    ),
+    *(
+        f"system/agents/test_answer_rules.py::test_ask_pattern_asks_*[{cell}]"
+        for cell in ("*-direct-all", "codex-direct-ask", "claude-code-all", "codex-headless-all")
     ),
     "system/agents/test_changed_settings.py::test_saved_approval_*-direct]",
     "system/agents/test_changed_settings.py::*[model-*-direct]",

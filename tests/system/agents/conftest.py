@@ -34,4 +34,13 @@ def stack():
             fleet.client.update_workspace(
                 "permissive", answers=[{"action": "allow", "name": "touch", "matches": r"\btouch \w+\s*$"}]
             )
+            fleet.client.create_workspace("careful")
+            fleet.client.update_workspace(
+                "careful",
+                answers=[
+                    {"action": "allow", "name": "trial", "matches": r"risky-trial\s*$"},
+                    {"action": "ask", "name": "risky", "matches": "risky"},
+                    {"action": "deny", "name": "forbidden", "matches": "forbidden"},
+                ],
+            )
             yield Stack(fleet, model, Path(name))

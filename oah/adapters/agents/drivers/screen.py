@@ -204,6 +204,7 @@ class ScreenAgent(CodingAgent):
             collector,
             self.steering,
             self.throttle,
+            hook=self.tool_hook,
             on_submit=lambda text: self.begin_logged_turn(request, text),
             dismiss_hints=self.signal_rules is not None,
             recorded=self._read_recorded_reply,

@@ -123,7 +123,8 @@ class RunFollower:
             return
         parsed = question_from_dict(question)
         decision = auto_answer.decide(parsed, _ALLOW)
-        if self._approve and isinstance(decision, auto_answer.Approve) and self._send(decision.choice, question):
+        may_approve = self._approve and not parsed.rule
+        if may_approve and isinstance(decision, auto_answer.Approve) and self._send(decision.choice, question):
             return
         self._answers.discard_typed()
         choices = self._label_choices(parsed)
@@ -140,7 +141,8 @@ class RunFollower:
                 self._print_own_keys(choices)
                 self._print_line(f"no answer on standard input; waiting for: oah run input {self.run_id} ANSWER")
             elif question["number"]:
-                print_error("nobody can answer this question", hint="use a terminal, --yes or --permissions")
+                hint = "use a terminal" if parsed.rule else "use a terminal, --yes or --permissions"
+                print_error("nobody can answer this question", hint=hint)
                 self._client.cancel(self._root_run_id)
 
     def _label_choices(self, question: Question) -> dict[str, Choice]:

@@ -177,6 +177,8 @@ def format_question(question: documents.Question) -> list[str]:
     choices = [format_cell(f"  {each['key']}: {each['words']}") for each in question.get("choices") or ()]
     if question.get("incomplete") and question["kind"] == "permission":
         lines.append("(OAH could not read the whole request, so it approves nothing automatically)")
+    if rule := question.get("rule"):
+        lines.append(format_cell(f"(the rule '{rule}' needs a person's answer)"))
     if question.get("multiple"):
         choices.append("  or several, separated by commas")
     if question.get("free"):

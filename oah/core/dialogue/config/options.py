@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, Self
+from typing import Any, Literal, Self, get_args
 
 from pydantic import Field, model_validator
 
 from oah.core.dialogue.config.fields import Strings
 from oah.core.options import Permissions
 from oah.core.parsing.validation import Schema
+
+_UNASKED_LEVELS = ("edit", "all")
 
 
 class LaunchTable(Schema):
@@ -140,7 +142,8 @@ class OptionsTable(Schema):
     permissions: PermissionsTable = Field(default_factory=PermissionsTable)
     """The supported levels."""
     default_permissions: Permissions = "ask"
-    """The level to which the program's behaviour amounts if a session sets none. It limits the session's children."""
+    """The level to which the program's behaviour amounts if a session sets none. It limits the session's children.
+    Without `tool_hook`, a workspace's `ask` and deny patterns need a level at which the program asks."""
     attachments: str = ""
     """Text that refers the model to the file `{value}`. ACP needs no entry."""
     mentions: Literal["checked", "escape", "warn"] = "warn"
@@ -149,13 +152,14 @@ class OptionsTable(Schema):
     output_schema: bool = False
     """The program passes a prompt of several lines to a model. ACP needs no entry."""
     tool_hook: LaunchTable | None = None
-    """Makes `sh "$OAH_SCRATCH/guard"` a `PreToolUse` hook, for deny rules and for the log `{scratch}/tools.jsonl`."""
+    """Makes `sh "$OAH_SCRATCH/guard"` a `PreToolUse` hook, for `ask` and deny patterns and for the log
+    `{scratch}/tools.jsonl`. Its `timeout` must be 2000000 seconds, because it waits for a person's answer."""
     hook_tool_names: Mapping[str, str] = {}
     """The step's name for each tool that has another name in `tool_hook`."""
     hook_unheld_tools: Strings = ()
     """Prefixes of the tools in `tool_hook` that get no step, because they have no effect and report no end."""
     deny_rules: LaunchTable | None = None
-    """Applies with deny rules or `requeue_safe`, to keep tool calls from bypassing `tool_hook`."""
+    """Applies with `ask` or deny patterns, or with `requeue_safe`, to keep tool calls from bypassing `tool_hook`."""
     user_rules: LaunchTable | None = None
     """Passes the `permissions` of the caller's `settings.json` as `{json}`, which stays a table in `config`."""
     user_environment: LaunchTable | None = None
@@ -175,6 +179,19 @@ class OptionsTable(Schema):
     """The files that configure the program in a repository. They are [sensitive](trust.md#sensitive-files)."""
     title: LaunchTable | None = None
     """Names the conversation, so that the program does not ask a model for a title."""
+
+    @property
+    def asking_levels(self) -> tuple[Permissions | None, ...]:
+        """The levels at which the program makes no change unasked. None stands for a session without a level.
+
+        A higher level counts if it starts the program exactly as `ask` does, because OAH then gives the approvals.
+        """
+        levels: list[Permissions | None] = [] if self.default_permissions in _UNASKED_LEVELS else [None]
+        for level in get_args(Permissions):
+            table = getattr(self.permissions, level)
+            if table is not None and (level not in _UNASKED_LEVELS or table == self.permissions.ask):
+                levels.append(level)
+        return tuple(levels)
 
     @property
     def supported(self) -> frozenset[str]:

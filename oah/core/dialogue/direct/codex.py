@@ -151,11 +151,12 @@ def _list_diffs(change: Json) -> list[Json]:
             pairs = [(text, "")]
         case _:
             hunks = re.split(r"^@@.*\n", text, flags=re.MULTILINE)[1:]
-            pairs = [(_select_side(hunk, "-"), _select_side(hunk, "+")) for hunk in hunks] or [("", text)]
+            pairs = [(select_side(hunk, "-"), select_side(hunk, "+")) for hunk in hunks] or [("", text)]
     return [{"type": "diff", "path": get_text(change, "path"), "oldText": old, "newText": new} for old, new in pairs]
 
 
-def _select_side(hunk: str, sign: str) -> str:
+def select_side(hunk: str, sign: str) -> str:
+    """Return a hunk's old text for the sign `-`, and its new text for `+`."""
     return "".join(line[1:] + "\n" for line in hunk.split("\n") if line.startswith((" ", sign)))
 
 

@@ -57,6 +57,7 @@ class Question:
         multiple: Whether an answer may list several choices, separated by commas. Such a question is also `free`.
         commands: The exact shell commands that the question may be about, if known. They are not stored.
         takes_reason: Whether the program gets the reason for a refusal together with that refusal.
+        rule: The name of the `ask` rule that demands a person's answer, if any.
     """
 
     name: str
@@ -69,6 +70,7 @@ class Question:
     edits: tuple[Mapping[str, str], ...] = ()
     commands: tuple[str, ...] = field(default=(), compare=False)
     takes_reason: bool = field(default=False, compare=False)
+    rule: str = ""
 
     def match_choice(self, answer: str) -> Choice | None:
         """Match an answer to a choice by key, then label, then unique label prefix, ignoring case.
@@ -155,6 +157,7 @@ class Question:
             **({"edits": list(self.edits)} if self.edits else {}),
             **({"multiple": True} if self.multiple else {}),
             **({"takes_reason": True} if self.takes_reason else {}),
+            **({"rule": self.rule} if self.rule else {}),
             **({} if self.whole else {"incomplete": True}),
         }
 
@@ -172,4 +175,5 @@ def question_from_dict(document: Mapping[str, Any]) -> Question:
         edits=tuple(document.get("edits") or ()),
         multiple=bool(document.get("multiple")),
         takes_reason=bool(document.get("takes_reason")),
+        rule=str(document.get("rule") or ""),
     )

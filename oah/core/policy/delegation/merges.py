@@ -11,7 +11,7 @@ from fnmatch import fnmatchcase
 from oah.core.model.sessions.applies import ApplyReport
 from oah.core.model.sessions.delegation import Merge
 from oah.core.parsing.patch import FilePatch
-from oah.core.policy.runs.auto_answer import ASK_ALWAYS, AnswerRules, Deny, decide, describe_tool_call
+from oah.core.policy.runs.auto_answer import ASK_ALWAYS, AnswerRules, AskUser, Deny, decide, describe_tool_call
 from oah.core.policy.sessions.path_rules import restricts_editing
 
 _SHARED_SETTINGS = (".agents", ".mcp.json")
@@ -32,6 +32,7 @@ class EditLimits:
         rules: The permission rules of the lead's program that deny a tool call, in one list for each source. Rules
             that require approval are included if `apply` ran without asking for approval.
         answers: The workspace's and the profile's rules for answering permission requests.
+        is_unasked: Whether `apply` ran without asking for approval.
     """
 
     top: str
@@ -41,18 +42,26 @@ class EditLimits:
     has_all_permissions: bool = False
     rules: Sequence[Sequence[str]] = ()
     answers: AnswerRules = ASK_ALWAYS
+    is_unasked: bool = False
 
     def forbids(self, path: str) -> bool:
         """Return whether `apply` must withhold a change of this path below `top`."""
         absolute = f"{self.top}/{path}"
         if any(restricts_editing(each, absolute, cwd=self.cwd) for each in self.rules):
             return True
-        if self.answers.deny_patterns and isinstance(decide(describe_tool_call(absolute), self.answers), Deny):
+        if self._breaks_answer_rule(absolute):
             return True
         settings = (each.casefold() for each in (*_SHARED_SETTINGS, *self.agent_files) if not each.endswith(".md"))
         is_setting = any(fnmatchcase(f"/{path.casefold()}/", f"*/{each}/*") for each in settings)
         is_outside = bool(self.directory) and not path.startswith(f"{self.directory}/")
         return not self.has_all_permissions and (is_setting or is_outside)
+
+    def _breaks_answer_rule(self, path: str) -> bool:
+        checked = {rule.name for rule in self.answers.call_rules}
+        decision = decide(describe_tool_call(path), self.answers)
+        if isinstance(decision, AskUser):
+            return self.is_unasked and decision.rule in checked
+        return isinstance(decision, Deny) and bool(checked)
 
 
 def is_withheld(file: FilePatch, forbids: Callable[[str], bool]) -> bool:

@@ -156,7 +156,8 @@ def test_deny_rules_see_paths_but_not_file_contents():
     ],
 )
 def test_hook_matches_continued_commands_and_lines_of_mcp_arguments(tmp_path, name, arguments, status):
-    spec = SimpleNamespace(deny_patterns=("git push.*--force", r"^DROP\b"), holds_calls=False, uid=None, gid=None)
+    rules = [auto_answer.CallRule(auto_answer.Action.DENY, "no", each) for each in ("git push.*--force", r"^DROP\b")]
+    spec = SimpleNamespace(call_rules=rules, start_directory="/", holds_calls=False, uid=None, gid=None)
     for file, text in ToolHook(spec, tmp_path, OptionsTable()).build_files().items():
         (tmp_path / file).write_text(text)
     call = json.dumps({"tool_name": name, "tool_input": arguments})

@@ -87,10 +87,14 @@ def test_rules_bind_a_lead_with_all_permissions(rule, forbidden):
     assert list(filter(limits.forbids, ("LICENSE", "db/a.sql", "web/db/b"))) == forbidden.split()
 
 
-def test_workspace_rule_that_denies_an_edit_withholds_the_file():
-    answers = AnswerRules(workspace=(Rule(Action.DENY, "locks", pattern=re2.compile(r"\.lock$")),))
-    limits = EditLimits(top="/shop", cwd="/shop", has_all_permissions=True, answers=answers)
-    assert list(filter(limits.forbids, ("yarn.lock", "app"))) == ["yarn.lock"]
+@pytest.mark.parametrize("is_unasked", [False, True])
+@pytest.mark.parametrize("action", Action)
+def test_workspace_pattern_withholds_a_file_unless_it_allows_it_or_apply_has_asked(action, is_unasked):
+    others = Rule(Action.ASK, "others", names=("permission",))
+    answers = AnswerRules(workspace=(Rule(action, "locks", pattern=re2.compile(r"\.lock$")), others))
+    limits = EditLimits(top="/shop", cwd="/shop", has_all_permissions=True, answers=answers, is_unasked=is_unasked)
+    is_withheld = {Action.ALLOW: False, Action.ASK: is_unasked, Action.DENY: True}[action]
+    assert (limits.forbids("yarn.lock"), limits.forbids("app")) == (is_withheld, False)
 
 
 @pytest.mark.parametrize(

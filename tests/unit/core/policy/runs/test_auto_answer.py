@@ -17,6 +17,7 @@ from oah.core.model.runs.question import Choice, DialogKind, Question, question_
 from oah.core.policy.runs.answer_schema import parse_answer_rules
 from oah.core.policy.runs.auto_answer import (
     ASK_ALWAYS,
+    PERMISSION_RULES,
     Action,
     AnswerRules,
     Approve,
@@ -120,7 +121,7 @@ def test_allow_pattern_does_not_approve_a_longer_command_over_acp(command):
 
 def test_workspace_rules_override_profile_rules() -> None:
     asks = {"action": "ask", "names": ["permission"]}
-    assert decide(question(), of(asks, profile=(ALLOW_ALL,))) == AskUser()
+    assert decide(question(), of(asks, profile=(ALLOW_ALL,))) == AskUser("test 1")
     assert decide(question(), of(ALLOW_ALL, profile=(asks,))) == Approve("1", "all")
 
 
@@ -201,6 +202,24 @@ def test_deny_pattern_sees_a_continued_line_both_whole_and_split() -> None:
     text = "git push \\\n--force"
     for pattern in ("^--force", "push --force"):
         assert decide(question(text), of({"action": "deny", "name": "no", "matches": pattern})) == Deny("3", "no")
+
+
+def test_ask_pattern_sees_a_continued_line() -> None:
+    asks = {"action": "ask", "name": "force", "matches": "push --force"}
+    assert decide(question("git push \\\n  --force"), of(asks, ALLOW_ALL)) == AskUser("force")
+
+
+def test_rule_that_held_a_call_asks_although_the_question_does_not_show_the_match() -> None:
+    asks = {"action": "ask", "name": "drops", "matches": "^DROP"}
+    held = question('{"sql": "DROP TABLE users"}', rule="drops")
+    assert decide(held, of(asks, ALLOW_ALL)) == AskUser("drops")
+    assert decide(held, of(ALLOW_ALL, asks)) == Approve("1", "all")
+    assert question_from_dict(held.to_dict()) == held
+
+
+def test_ask_pattern_does_not_open_a_cut_question_that_the_level_denies() -> None:
+    limited = AnswerRules(rules({"action": "ask", "matches": "rm"}), PERMISSION_RULES["read_only"])
+    assert decide(question("rm -rf /", whole=False), limited) == Deny("3", "permissions=read_only")
 
 
 def test_call_without_a_dialog_is_decided_like_a_permission_request() -> None:
