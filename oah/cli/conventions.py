@@ -63,11 +63,23 @@ def _add_global_options(command: click.Command, group: str | None) -> None:
     if isinstance(command, ServeCommand):
         options = [env_file_option(), platform_env_option()]
     elif "--env" in taken and group not in _ENV_FILE_GROUPS:
-        # Next to --env, the other two options would be mistaken for the agent's environment.
-        options = [_url_option()]
+        # Next to --env, --env-file and --platform-env would be mistaken for the agent's environment.
+        options = [_url_option(), local_option(hidden=True)]
     else:
-        options = [_url_option(), env_file_option(hidden=True), platform_env_option(hidden=True)]
+        options = [_url_option(), *(each(hidden=True) for each in (local_option, env_file_option, platform_env_option))]
     command.params += [option for option in options if taken.isdisjoint(option.opts)]
+
+
+def local_option(*, hidden: bool = False) -> click.Option:
+    """Create the `--local` option."""
+    return click.Option(
+        ["--local", "global_local"],
+        is_flag=True,
+        expose_value=False,
+        hidden=hidden,
+        callback=lambda ctx, _param, is_set: ctx.ensure_object(Connection).ignore_login() if is_set else None,
+        help="Use this project's own sessions and data, even after `oah login`.",
+    )
 
 
 def _url_option() -> click.Option:

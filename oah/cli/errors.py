@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from oah.cli.hints import add_server_options
 from oah.core.parsing.masking import mask_text
 from oah.errors import (
     Conflict,
@@ -84,7 +85,7 @@ def print_run_warnings(run: RunReport) -> None:
 def print_file_warnings(run: RunReport) -> None:
     """Print a run's warnings about lost or unsaved files on stderr."""
     for warning in run.get("file_warnings") or ():
-        click.echo(f"warning: {one_line(warning['message'])}", err=True)
+        click.echo(add_server_options(f"warning: {one_line(warning['message'])}"), err=True)
 
 
 def print_error(message: str, *, hint: str | None = None) -> None:
@@ -92,12 +93,12 @@ def print_error(message: str, *, hint: str | None = None) -> None:
     line = f"error: {one_line(mask_text(message))}"
     if hint:
         line += f" (hint: {one_line(hint)})"
-    click.echo(line, err=True)
+    click.echo(add_server_options(line), err=True)
 
 
 def print_warning(message: object, *_location: object, **_details: object) -> None:
     """Print a warning as one line on stderr. The signature also fits `warnings.showwarning`."""
-    click.echo(f"warning: {one_line(mask_text(str(message)))}", err=True)
+    click.echo(add_server_options(f"warning: {one_line(mask_text(str(message)))}"), err=True)
 
 
 def _choose_hint(error: OahError) -> str | None:
@@ -129,6 +130,10 @@ class OneLineErrors(click.Command):
             raise click.ClickException("an argument, variable or file contains invalid characters") from error
         except BrokenPipeError as error:
             raise OutputClosed from error
+        except OahError as error:  # It is printed after the command's context has closed.
+            error.message = add_server_options(error.message)
+            error.hint = error.hint and add_server_options(error.hint)
+            raise
 
     def main(
         self,

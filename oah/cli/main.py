@@ -13,6 +13,7 @@ import click
 
 from oah import __version__
 from oah.cli.command_tree import LazyCommands
+from oah.cli.conventions import local_option
 from oah.cli.display.colour import choose_colour
 from oah.cli.errors import OneLineErrors
 from oah.cli.parsing.env_options import env_file_option, platform_env_option
@@ -41,6 +42,11 @@ COMMAND_GROUPS = {
 class Root(OneLineErrors, AdvisingGroup):
     """The `oah` command."""
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Keep the command line, so that an error can suggest it for each server."""
+        ctx.ensure_object(Connection).arguments = tuple(args)
+        return super().parse_args(ctx, args)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands by task."""
         summaries = {name: each.get_short_help_str() for name, each in self.commands.items() if not each.hidden}
@@ -55,7 +61,7 @@ class Root(OneLineErrors, AdvisingGroup):
 @click.group(
     cls=Root,
     commands=LazyCommands(),
-    params=[env_file_option(), platform_env_option()],
+    params=[local_option(), env_file_option(), platform_env_option()],
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.version_option(__version__, prog_name="oah")

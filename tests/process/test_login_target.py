@@ -1,6 +1,8 @@
 """Which server a command uses in a project that has sessions of its own, after `oah login`."""
 
 import json
+import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -59,3 +61,28 @@ def test_login_does_not_hide_the_projects_sessions(laptop, team):
     assert OWN in laptop.run("session", "apply").stderr
     laptop.oah("session", "discard")
     assert OWN in laptop.exec("--agent", "shell", "grep -q two new").stderr
+    verify_secrets(laptop, team)
+
+
+def verify_secrets(laptop, team):
+    """A secret reaches only the server that its command names, and each hint names the server that failed."""
+
+    def run(command, value=""):
+        argv = [Path(sys.executable).with_name("oah"), *shlex.split(command)[1:]]
+        return subprocess.run(argv, input=value, cwd=laptop.repository, env=laptop.env, text=True, capture_output=True)
+
+    use = "oah exec --agent shell --secret CRM 'test $CRM = personal-value'"
+    team.client.set_secret("CRM", "value-of-the-team")
+    before = team.client.secrets()
+    assert run("oah secret set CRM", "personal-value").returncode == 4
+
+    hinted = re.search("`(oah .*?secret set CRM)`", run(use).stderr)[1]
+    assert run(hinted, "personal-value").returncode == 0
+    assert run(use).returncode == 0
+    assert team.client.secrets() == before
+
+    hinted = re.search(
+        "`(oah .*?secret set OTHER)`", run("oah exec --no-cwd --agent shell --secret OTHER true").stderr
+    )[1]
+    assert run(hinted, "another-value").returncode == 0
+    assert [each["name"] for each in team.client.secrets()] == ["CRM", "OTHER"]

@@ -44,6 +44,7 @@ def set_(connection: Connection, /, name: str, *, origin: str | None, workspace:
     """
     if "=" in name or click.get_current_context().args:
         raise click.UsageError("pass only the name, and give the value on standard input or at the prompt")
+    connection.require_one_server()
     value = read_credential(f"Value of {name}")
     stored = connection.client.set_secret(name, value, workspace=workspace, origin=origin)
     if as_json:
@@ -68,6 +69,7 @@ def list_(connection: Connection, /, *, workspace: str | None, as_json: bool) ->
 @pass_connection
 def delete(connection: Connection, /, name: str, *, workspace: str | None, as_json: bool) -> None:
     """Delete a secret."""
+    connection.require_one_server()
     deleted = connection.client.delete_secret(name, workspace=workspace)
     if as_json:
         emit_json(deleted)
@@ -80,6 +82,7 @@ def delete(connection: Connection, /, name: str, *, workspace: str | None, as_js
 @pass_connection
 def reencrypt(connection: Connection, /, *, as_json: bool) -> None:
     """Encrypt all secrets with the first key in OAH_SECRETS_KEY."""
+    connection.require_one_server()
     result = connection.client.reencrypt_secrets()
     if as_json:
         emit_json(result)

@@ -72,6 +72,7 @@ def list_(connection: Connection, /, *, as_json: bool) -> None:
 @pass_connection
 def create(connection: Connection, /, name: str, *, as_json: bool, **options: Any) -> None:
     """Create a workspace and print its ID."""
+    connection.require_one_server()
     created = connection.client.create_workspace(name, **omit_unset(**options))
     if as_json:
         emit_json(created)
@@ -186,6 +187,7 @@ def update(connection: Connection, /, workspace: str, *, as_json: bool, **option
         changes["allowed_hosts"] = to_host_list(hosts)
     if not changes:
         raise click.UsageError("nothing to change: pass at least one option")
+    connection.require_one_server()
     changed = connection.client.update_workspace(workspace, **changes)
     print_item(changed, as_json=as_json)
 
@@ -203,6 +205,8 @@ def defaults(
 
     WORKSPACE defaults to the key's own. Options that are not given keep their values.
     """
+    if session_spec or reset:
+        connection.require_one_server()
     client = connection.client
     found = connection.get_workspace(workspace)
     if session_spec or reset:

@@ -150,6 +150,8 @@ def budget(
         raise click.UsageError("--remove cannot be combined with a limit or a period")
     if max_cost is not None and math.isnan(max_cost):
         raise click.UsageError("--max-cost must be a number")
+    if changes or remove:
+        connection.require_one_server()
     client = connection.client
     result: documents.WorkspaceBudget
     result = client.remove_budget(workspace, per_person=per_person) if remove else client.usage(workspace)
