@@ -10,6 +10,7 @@ from typing import assert_never
 
 from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.messaging.message import AgentMessage
+from oah.core.model.runs.question import Question
 from oah.core.model.runs.run import Run
 from oah.core.model.runs.turn import Continue, Describe, Fix, FollowUp, Message, Prompt, Turn
 from oah.core.model.sessions.delegation import find_lead
@@ -30,6 +31,7 @@ from oah.worker.execution.endings import Ended
 from oah.worker.execution.local_files import include_local_files
 from oah.worker.execution.secrets import mask_result
 from oah.worker.execution.turn_control import AgentControl, AttemptControl
+from oah.worker.rules import ProfileRules
 from oah.worker.state.assignments import OrphanedAttempt, SuspendedTurn
 from oah.worker.state.warm_agents import CLOSE_GRACE
 
@@ -140,6 +142,18 @@ class TurnRunner:
         if assignment.meter is not None and not assignment.is_stopped() and self.is_bystander(assignment.meter, result):
             raise Ended(OrphanedAttempt(assignment.fence, "out_of_memory"))
         return mask_result(result, attempt.access.mask)
+
+    def require_enforced_rules(self, session: Session, profile: ProfileRules) -> None:
+        """Raise AgentError `option_unsupported` if the session's program would skip a pattern of its workspace."""
+        if profile.unhooked is not None:
+            level = session.options.get("permissions")
+            profile.unhooked.require_enforcement(session.lane.profile, level, self.answer_rules(session))
+
+    def prepare_question(self, question: Question, session: Session, profile: ProfileRules) -> Question:
+        """Return a question as a person gets it: with its `ask` rule, and only with the choices that keep the rules."""
+        rules = self.answer_rules(session)
+        question = auto_answer.name_rule(question, rules)
+        return question if profile.unhooked is None else profile.unhooked.limit_choices(question, rules)
 
     def find_schema_error(self, result: TurnResult, options: RunOptions) -> str | None:
         """Return why a reply does not satisfy the output schema, if that is the turn's only fault.

@@ -32,8 +32,7 @@ class UnhookedProgram:
         raise AgentError(
             f"{where}, the agent '{agent}' would skip the workspace's {binding[0].action} rule '{binding[0].name}'",
             code="option_unsupported",
-            hint=", or ".join(cures)
-            or "it has no level that works; Claude Code and Codex keep the rule at every level",
+            hint=", or ".join(cures) or "it has no level that works; use an agent that asks before each change",
         )
 
     def limit_choices(self, question: Question, rules: AnswerRules) -> Question:

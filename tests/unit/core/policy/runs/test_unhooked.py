@@ -1,11 +1,13 @@
 """Tests for the levels at which a program without a tool hook keeps a workspace's patterns."""
 
 import re
+from dataclasses import replace
 
 import pytest
 
 from oah.core.dialogue.config.options import OptionsTable
-from oah.core.policy.runs.auto_answer import Action, AnswerRules, Rule
+from oah.core.model.runs.question import Choice
+from oah.core.policy.runs.auto_answer import Action, AnswerRules, Rule, describe_tool_call
 from oah.core.policy.runs.unhooked import UnhookedProgram
 from oah.errors import AgentError
 
@@ -35,5 +37,8 @@ def test_refusal_names_the_rule_and_the_levels_that_work(options, level, hint):
         program.require_enforcement("coder", working, AnswerRules(workspace=(RULE,)))
 
 
-def test_profiles_own_pattern_refuses_no_level():
-    UnhookedProgram(()).require_enforcement("coder", None, AnswerRules(profile=(RULE,)))
+def test_profiles_own_pattern_limits_neither_levels_nor_choices():
+    program, rules = UnhookedProgram(()), AnswerRules(profile=(RULE,))
+    program.require_enforcement("coder", None, rules)
+    question = replace(describe_tool_call("ls"), choices=(Choice("1", "Yes"), Choice("2", "Always"), Choice("3", "No")))
+    assert program.limit_choices(question, rules) == question
