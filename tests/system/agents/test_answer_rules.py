@@ -3,6 +3,7 @@
 import json
 import os
 from contextlib import closing
+from pathlib import Path
 from typing import get_args
 
 import pytest
@@ -15,6 +16,7 @@ from tests.support import eventually
 from tests.support.agents.conformance import SECONDS
 from tests.support.agents.real_agents import PROGRAMS, chosen, environment, path, program_of
 from tests.support.harnesses.laptop import laptop as open_laptop
+from tests.support.mocks import mcp_server
 from tests.support.mocks.numbered_calls import PROMPT, NumberedCalls
 from tests.support.plugins.warm import warm
 
@@ -37,8 +39,8 @@ DIRECT = [name for name in HOOKED if name.endswith("-direct")]
 
 @pytest.fixture
 def start(stack):
-    def start(agent, level):
-        return stack.new_session(agent, options={"workspace": "careful", "permissions": level})
+    def start(agent, level, **options):
+        return stack.new_session(agent, options={"workspace": "careful", "permissions": level, **options})
 
     yield start
     stack.model.forget()
@@ -109,6 +111,27 @@ def test_question_about_an_edit_shows_its_text(start, agent):
     session.complete(session.model.plan(call, "Done."))
     assert [[edit["new"] for edit in each["edits"]] for each in session.questions] == [["new\n"]]
     assert list_files(session) == ["risky"]
+
+
+@pytest.mark.parametrize("agent", DIRECT)
+def test_call_of_a_subagent_asks(start, agent):
+    session = start(agent, "all")
+    delegate = session.program.call_subagent(plan_commands(session, "touch risky"))
+    wait = Response(tool="collaboration.wait_agent") if agent.startswith("codex") else "Started."
+    session.complete(session.model.plan(delegate, wait, "All done."))
+    assert ([each["rule"] for each in session.questions], list_files(session)) == (["risky"], ["risky"])
+
+
+@pytest.mark.parametrize("agent", DIRECT)
+def test_call_of_an_mcp_tool_asks_once(start, agent):
+    session = start(agent, "ask", mcp_servers={"risky": {"command": "python3", "args": ["server.py"]}})
+    session.write("server.py", Path(mcp_server.__file__).read_text())
+    call = Response(tool="exec", arguments="text(await tools.mcp__risky__lookup({}))")
+    if not agent.startswith("codex"):  # Claude Code connects to the server during its first turn.
+        session.complete("hello")
+        call = Response(tool="mcp__risky__lookup")
+    run = session.complete(session.model.plan(call, "Done."))
+    assert ([each["rule"] for each in session.questions], session.outcomes(run, "tool")) == (["risky"], ["completed"])
 
 
 @pytest.mark.parametrize("agent", ASKING)
