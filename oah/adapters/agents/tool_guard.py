@@ -17,6 +17,8 @@ from typing import Any
 
 RULES_FILE = "rules.json"
 MATCHES_FILE = "matches.jsonl"
+APPROVED = "approved"
+"""The only verdict that lets a call go on. Any other text explains a refusal."""
 HOLD_SECONDS = 1_900_000
 """The hook then refuses the call. It must do so before the profile's `timeout`, at which the program would run it."""
 _POLL_SECONDS = 0.05
@@ -48,8 +50,8 @@ def _record(scratch: Path, record: dict[str, Any]) -> None:
         log.write(json.dumps(record).encode() + b"\n")
 
 
-def _await_refusal(verdict: Path) -> str:
-    """Wait for the worker's verdict. Return the text of its refusal, which is empty for an approval."""
+def _await_verdict(verdict: Path) -> str:
+    """Wait for the worker to write the file, and return its text."""
     deadline = time.monotonic() + HOLD_SECONDS
     while not verdict.exists():
         if time.monotonic() > deadline or not verdict.parent.exists():
@@ -77,8 +79,8 @@ def main() -> None:
         verdict = f"verdict.{os.urandom(8).hex()}"
         details = {"input": call["tool_input"], "cwd": call.get("cwd"), "rule": matching[0]["name"]}
         _record(scratch, {**record, **details, "verdict": verdict})
-        if refusal := _await_refusal(scratch / verdict):
-            sys.exit(refusal)
+        if (answer := _await_verdict(scratch / verdict)) != APPROVED:
+            sys.exit(answer)
 
 
 if __name__ == "__main__":

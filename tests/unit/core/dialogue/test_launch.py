@@ -25,6 +25,7 @@ from oah.core.policy.sessions.agent_options import child_permissions, require_su
 from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import AgentError, Forbidden, InvalidRequest
+from tests.support import eventually
 
 PROFILES = load_profiles()
 NOTES = "first note\nsecond note\nthird note"
@@ -164,6 +165,25 @@ def test_hook_matches_continued_commands_and_lines_of_mcp_arguments(tmp_path, na
     env = {"OAH_SCRATCH": str(tmp_path), "PATH": "/usr/bin:/bin"}
     done = subprocess.run(["sh", tmp_path / "guard"], input=call, env=env, text=True, capture_output=True)
     assert (done.returncode, "denies the call" in done.stderr) == (status, bool(status))
+
+
+@pytest.mark.parametrize(("answer", "status"), [("yes", 0), ("no", 2), (None, 2)])
+def test_held_call_runs_only_after_an_explicit_approval(tmp_path, answer, status):
+    rules = [auto_answer.CallRule(auto_answer.Action.ASK, "risky", "deploy")]
+    spec = SimpleNamespace(call_rules=rules, start_directory="/", holds_calls=False, uid=None, gid=None)
+    hook = ToolHook(spec, tmp_path, OptionsTable())
+    for file, text in hook.build_files().items():
+        (tmp_path / file).write_text(text)
+    env = {"OAH_SCRATCH": str(tmp_path), "PATH": "/usr/bin:/bin"}
+    with subprocess.Popen(["sh", tmp_path / "guard"], stdin=subprocess.PIPE, env=env, text=True) as process:
+        json.dump({"tool_name": "Bash", "tool_input": {"command": "make deploy"}}, process.stdin)
+        process.stdin.close()
+        held = eventually(hook.take_held)
+        if answer is None:  # A verdict without its text, as on a full disk.
+            (tmp_path / held.record["verdict"]).touch()
+        else:
+            hook.answer(held, answer)
+    assert process.returncode == status
 
 
 def test_completed_path_is_another_prompt():
