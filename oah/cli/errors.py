@@ -7,6 +7,7 @@ refused, 5 server unavailable, and 130 interrupted.
 from __future__ import annotations
 
 import os
+import re
 import sys
 import warnings
 from collections.abc import Sequence
@@ -32,6 +33,9 @@ from oah.errors import (
 if TYPE_CHECKING:
     from oah.core import documents
     from oah.core.documents.results import RunReport
+
+_DASHED_TEXT = re.compile(r"-[^\s=]*\s")
+"""A text such as a Markdown list, which click takes for an option."""
 
 
 class Exit(IntEnum):
@@ -108,9 +112,12 @@ def _choose_hint(error: OahError) -> str | None:
     return error.hint
 
 
-def _print_usage_error(error: click.ClickException) -> None:
+def _print_usage_error(error: click.ClickException, words: Sequence[str]) -> None:
     ctx = getattr(error, "ctx", None)
-    print_error(error.format_message(), hint=f"{ctx.command_path} --help" if ctx is not None else None)
+    hint = None if ctx is None else f"{ctx.command_path} --help"
+    if isinstance(error, click.NoSuchOption) and any(_DASHED_TEXT.match(each) for each in words):
+        hint = "put `--` before a text that starts with a dash, or pass a prompt with --file"
+    print_error(error.format_message(), hint=hint)
 
 
 class OutputClosed(Exception):
@@ -159,7 +166,7 @@ class OneLineErrors(click.Command):
             click.echo(error.format_message(), err=True)
             return Exit.USAGE
         except click.ClickException as error:
-            _print_usage_error(error)
+            _print_usage_error(error, sys.argv[1:] if args is None else args)
             return Exit.USAGE
         except OahError as error:
             print_error(error.message, hint=_choose_hint(error))
