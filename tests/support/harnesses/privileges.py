@@ -12,6 +12,12 @@ NO_NAMESPACES = (
     *("unshare", "--map-root-user", "sh", "-c", 'echo 1 > /proc/sys/user/max_user_namespaces && exec "$@"', "sh"),
     *ORDINARY_USER,
 )
+MECHANISMS = {
+    "root namespaces": ((), {}),
+    "user namespaces": (ORDINARY_USER, {}),
+    "Landlock": (NO_NAMESPACES, {"TMPDIR": "/var/tmp"}),
+}
+"""The prefix and the variables with which a worker chooses each sandbox mechanism."""
 
 
 def starter(prefix):
