@@ -70,6 +70,18 @@ class ExecRecords:
         """Return whether `grant_users_view` has recorded a session."""
         return os.path.exists(self._directory / f"{session_id}.view")
 
+    def set_umask(self, session_id: str, umask: int) -> None:
+        """Store the umask of a session's latest command. Raises OSError."""
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        write_atomic(self._directory / f"{session_id}.umask", f"{umask:03o}", durable=False)
+
+    def find_umask(self, session_id: str) -> int | None:
+        """Return the umask that `set_umask` has stored, if any."""
+        try:
+            return int((self._directory / f"{session_id}.umask").read_text(encoding="ascii"), 8)
+        except FileNotFoundError, ValueError:
+            return None
+
     def mark_typed(self, run_id: str) -> None:
         """Record that a person has typed a run's command in a terminal. Raises OSError."""
         self._directory.mkdir(mode=0o700, exist_ok=True)

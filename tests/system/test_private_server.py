@@ -113,7 +113,9 @@ def test_later_commands_reach_the_results():
     with open_laptop() as laptop:
         commit = "git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m start"
         subprocess.run(commit.split(), cwd=laptop.repository, check=True)
-        done = laptop.exec("--agent", "shell", "--worktree", ".", "--keep", "echo new > n.txt")
+        laptop.prefix = ("sh", "-c", 'umask 027; exec "$@"', "sh")
+        done = laptop.exec("--agent", "shell", "--worktree", ".", "--keep", "echo new > n.txt; stat -c %a n.txt")
+        assert done.stdout == "640\n"
         session = re.search(r"--session (\w+)", done.stderr)[1]
         assert "n.txt" in laptop.oah("session", "files", session)
         laptop.oah("session", "apply")

@@ -261,6 +261,26 @@ def test_agent_gets_its_callers_path(site):
     assert [turn.spec.path for turn in site.agent.turns] == ["/first", "/second", ""]
 
 
+@pytest.mark.parametrize(
+    ("record", "expected"),
+    [
+        (lambda records, session: records.add(session, "default"), [0o077, 0o002]),
+        (ExecRecords.grant_users_view, [0o077, 0o002]),
+        (lambda records, session: records.add("ses_other", "default"), [0o022, 0o022]),
+    ],
+    ids=["with keys", "without keys", "not from exec"],
+)
+def test_agent_in_a_clean_environment_gets_its_callers_latest_umask(site, record, expected):
+    site.open_session()
+    caller_keys = CallerKeys(caller=Caller(session_id=site.session))
+    records = ExecRecords(site.start_worker(find_caller_keys=lambda _: caller_keys).disk)
+    record(records, site.session)
+    for umask in (0o077, 0o002):
+        records.set_umask(site.session, umask)
+        site.run()
+    assert [turn.spec.umask for turn in site.agent.turns] == expected
+
+
 def test_repositorys_setup_gets_its_callers_path_and_is_cached_by_the_programs_there(site, tmp_path):
     keys_by_session = {}
     worker = site.start_worker(find_caller_keys=keys_by_session.get)

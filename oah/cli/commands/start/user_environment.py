@@ -160,7 +160,7 @@ class UserEnvironmentReader:
             variables=variables,
             credentials=credentials,
             withheld=withheld,
-            umask=_read_umask(),
+            umask=read_umask(),
         )
 
     def distrusts_project(self) -> bool:
@@ -389,7 +389,8 @@ def _list_files(directory: Path, suffix: str) -> Iterator[Path]:
         yield from (Path(parent, name) for name in sorted(files) if name.endswith(suffix))
 
 
-def _read_umask() -> int:
+def read_umask() -> int:
+    """Return the umask of this command."""
     umask = os.umask(0o077)
     os.umask(umask)
     return umask

@@ -16,6 +16,8 @@ EnvironmentMode = Literal["clean", "automatic", "user"]
 
 `automatic` means `user`, unless `CI` is set or the session has a host list or a bound key.
 """
+USUAL_UMASK = 0o022
+"""The umask of an agent that no `oah exec` has started on its user's own server."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,7 +58,7 @@ class UserEnvironment:
     links: Mapping[str, str] = field(default_factory=dict)
     mcp_servers: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, repr=False)
     instructions: str = ""
-    umask: int = 0o022
+    umask: int = USUAL_UMASK
 
     def format_unset_script(self) -> str:
         """Return a shell script that removes the withheld credentials, which a shell's own files may export again."""

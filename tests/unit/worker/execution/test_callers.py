@@ -46,3 +46,10 @@ def test_only_a_recorded_session_and_its_descendants_get_the_keys(tmp_path, reco
     callers = Callers(STORE, records, lambda _: KEYS)
     served = [name for name in ORIGINS if callers.find_caller_keys(get_session(name)) == KEYS]
     assert served == (["ses_own", "ses_child", "ses_fork"] if recorded else [])
+
+
+def test_descendants_inherit_a_recorded_umask(tmp_path):
+    records = ExecRecords(tmp_path)
+    records.set_umask("ses_own", 0)
+    callers = Callers(STORE, records, lambda _: KEYS)
+    assert [callers.find_umask(get_session(name)) for name in ORIGINS] == [0, 0, 0, 0o022, 0o022, 0o022]

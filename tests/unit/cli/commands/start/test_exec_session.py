@@ -193,6 +193,16 @@ def test_own_permissions_are_a_persons_default_and_are_refused_where_they_cannot
             up.run(options=options, **spec, permissions="own")
 
 
+@pytest.mark.parametrize("agent", ["shell", DIRECT])
+def test_each_command_records_its_umask(up, tmp_path, agent):
+    os.umask(0o077)
+    leave_session(up, **up.run(agent=agent))
+    assert ExecRecords(tmp_path).find_umask("ses_1") == 0o077
+    os.umask(0)
+    up.run(resume=True)
+    assert ExecRecords(tmp_path).find_umask("ses_1") == 0
+
+
 def test_own_permissions_last_until_another_level_is_chosen(up, tmp_path):
     up.client.workspace = lambda _: {"answers": []}
     leave_session(up, **up.run(agent=DIRECT, workspace_id="default", permissions="own"))
