@@ -43,6 +43,10 @@ class NoopAgent:
         """Always a fresh start, since this agent has no conversation state."""
         return ResumeInfo()
 
+    def find_file_change(self) -> str | None:
+        """Return None, since this agent sees no files."""
+        return None
+
     def bind(self, *, run_id: str, attempt: int) -> None:
         """Do nothing, since this agent has no recording."""
 

@@ -249,6 +249,15 @@ def test_callers_key_is_masked_unless_it_is_a_plain_word(site, key, shown):
     assert (site.run()["output"] == key) == shown
 
 
+def test_warm_agent_with_an_outdated_sandbox_is_restarted_with_the_reason(site):
+    site.open_session()
+    site.run()
+    assert (site.run()["warnings"], len(site.agent.programs)) == ([], 1)
+    site.agent.programs[0].file_change = "/shop/job.sh was replaced"
+    assert site.run()["warnings"] == ["/shop/job.sh was replaced, so the agent was restarted in a new sandbox"]
+    assert [program.warm for program in site.agent.programs] == [False, True]
+
+
 def test_agent_gets_its_callers_path(site):
     site.open_session()
     keys_by_session = {site.session: CallerKeys(caller=Caller(session_id=site.session), path="/first")}

@@ -205,6 +205,7 @@ class Agent(Program):
         super().__init__(script, spec)
         self.only_call = CALL
         self.shows_question = True
+        self.file_change = None
         self.steered = []
         self._has_exited = False
         self._record = Path(spec.home, "conversation.json")
@@ -222,6 +223,9 @@ class Agent(Program):
 
     def is_alive(self):
         return self.warm
+
+    def find_file_change(self):
+        return self.file_change
 
     def bind(self, *, run_id, attempt):
         self.bound_to = (run_id, attempt)

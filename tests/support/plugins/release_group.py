@@ -100,6 +100,7 @@ MOVED = (
     "system/test_console.py::test_search_results_*",
     "system/test_console.py::test_adding_a_used_name_*",
     # Another case of the same test stays.
+    "system/test_hidden_neighbours.py::*[root*",
     "system/test_idle_helpers.py::*[root*",
     "system/test_isolation.py::*[root*",
     "system/test_neighbours.py::test_steady_workspace_*[streams]",

@@ -3,17 +3,22 @@
 Linux removes the mount that hides a file when another file is renamed over it. Such a file is therefore *sealed*: the
 sandbox fixes the entries of its directory, and a new entry is invisible under any name. That is impossible where the
 program must create entries itself. The file is then *exposed*, and only the file that exists at the start is hidden.
+
+Either way, a sandbox is outdated once such a file, or an entry beside a sealed one, has changed.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from oah.core.policy.isolation.sandbox import is_within
+from oah.adapters.agents.host.sandbox.temporary import is_covered
+from oah.core.policy.isolation.sandbox import describe_change, is_hidden, is_within
 from oah.files.checkouts import find_top
+from oah.ports.sandbox import Confinement
 
 _KERNEL_DIRECTORIES = ("/dev", "/proc")
 """Their links, such as `/dev/stdin`, cannot be replaced."""
@@ -54,11 +59,38 @@ class ReplaceableFiles:
         inside = (each for each in entries if is_within(each, str(project)))
         return project if any(self.is_exposed(each, [project]) for each in inside) else None
 
-    def identify(self, cwd: str | None, home: str | None) -> object:
-        """Return a value that changes when a file becomes readable for a running program with these directories."""
-        project = self.find_project(Path(os.path.realpath(cwd))) if cwd else None
-        own = [project] if project else []
-        return {_identify(each, is_exposed=self.is_exposed(each, own, home)) for each in self.locate()}
+    @contextmanager
+    def watch(self, confinement: Confinement) -> Iterator[Callable[[], str | None]]:
+        """See `Sandbox.watch`."""
+        with ExitStack() as held:
+            # A file system can reuse an inode's number at once. The sandbox itself holds the other entries' inodes.
+            for path in (*self.locate(), *_list_sealed_directories(confinement.rules)):
+                with suppress(OSError):
+                    held.callback(os.close, os.open(path, os.O_PATH | os.O_NOFOLLOW))
+            before = self._identify_all(confinement)
+            yield lambda: describe_change(before, self._identify_all(confinement))
+
+    def _identify_all(self, confinement: Confinement) -> dict[str, int | str]:
+        found: dict[str, int | str] = {}
+        for path in self._list_watched(confinement.rules):
+            if confinement.view.storage is None or not is_covered(path, list(confinement.view.needed)):
+                name = os.fsencode(path).decode(errors="backslashreplace")
+                with suppress(OSError):
+                    found[name] = os.readlink(path) if os.path.islink(path) else os.lstat(path).st_ino
+        return found
+
+    def _list_watched(self, rules: Mapping[str, str]) -> Iterator[str]:
+        """Yield the exposed files, the sealed directories and their visible entries."""
+        entries = self.locate()
+        sealed = _list_sealed_directories(rules)
+        for entry in entries:
+            if (directory := os.path.dirname(entry)) not in sealed and not is_hidden(rules, directory):
+                yield entry
+        for directory in sealed:
+            yield directory  # A seal ends when the directory itself is replaced.
+            with suppress(OSError):
+                beside = (f"{directory}/{name}" for name in os.listdir(directory))
+                yield from (each for each in beside if each not in entries and not is_hidden(rules, each))
 
 
 def _follow(path: str) -> Iterator[str]:
@@ -68,10 +100,5 @@ def _follow(path: str) -> Iterator[str]:
         yield os.path.realpath(entry)
 
 
-def _identify(entry: str, *, is_exposed: bool) -> tuple[int, int] | None:
-    """Identify an exposed file, or else its directory, because a seal ends when the directory itself is replaced."""
-    try:
-        status = os.lstat(entry if is_exposed else os.path.dirname(entry))
-    except OSError:
-        return None
-    return status.st_ino, status.st_mtime_ns if is_exposed else 0  # A file system can reuse an inode's number at once.
+def _list_sealed_directories(rules: Mapping[str, str]) -> set[str]:
+    return {os.path.dirname(path) for path, access in rules.items() if access == "sealed"}

@@ -1,6 +1,7 @@
 """Fix the entries of the directories that hold sealed files. The process must have its own mount namespace.
 
-A read-only file system covers such a directory, and each other entry is mounted back. Those entries stay writable.
+A read-only file system covers such a directory, and each other entry is mounted back. Subdirectories stay writable.
+Regular files do not: a mount keeps its file after another program has replaced it, so a write to it could vanish.
 """
 
 from __future__ import annotations
@@ -9,9 +10,7 @@ import os
 import stat
 
 from oah.adapters.agents.host.libc import call
-from oah.adapters.agents.host.sandbox.temporary import bind
-
-_MS_REMOUNT_READ_ONLY = 0x20 | 0x1000 | 0x1
+from oah.adapters.agents.host.sandbox.temporary import bind, make_read_only
 
 
 def seal_directories(rules: dict[str, str]) -> None:
@@ -28,13 +27,13 @@ def seal_directories(rules: dict[str, str]) -> None:
             path = f"{directory}/{name}"
             try:
                 _restore(os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=original), path, is_sealed=path in sealed)
-            except OSError:
-                continue  # It was just deleted, or is the mount of a file system that does not answer.
+            except OSError:  # It was just deleted, or is the mount of a file system that does not answer.
+                _remove_mount_point(path)
         try:
             os.chown(directory, status.st_uid, status.st_gid)
         except OSError:
             pass  # A user namespace maps only its own user.
-        call("mount", b"none", os.fsencode(directory), None, _MS_REMOUNT_READ_ONLY, None)
+        make_read_only(directory)
         os.close(original)
 
 
@@ -48,5 +47,13 @@ def _restore(entry: int, path: str, *, is_sealed: bool) -> None:
         (os.mkdir if stat.S_ISDIR(mode) else os.mknod)(path)
         if not is_sealed:
             bind(os.dup(entry), path)
+            if stat.S_ISREG(mode):
+                make_read_only(path)
     finally:
         os.close(entry)
+
+
+def _remove_mount_point(path: str) -> None:
+    """Remove an unused mount point, which would look like an empty version of its original. Raises OSError."""
+    if os.path.lexists(path):
+        (os.rmdir if os.path.isdir(path) else os.unlink)(path)

@@ -10,6 +10,9 @@ _STORED = {"/tmp": "tmp", "/var/tmp": "var-tmp"}
 """The directories that outlast a sandbox, with their names in the session's storage."""
 _SHARED_MEMORY = "/dev/shm"
 _MS_NOSUID_NODEV, _MS_BIND_REC = 0x6, 0x5000
+_MS_REMOUNT_READ_ONLY_NODEV = 0x20 | 0x1000 | 0x1 | 0x4
+_LOCKED_FLAGS = 0x2 | 0x8
+"""nosuid and noexec, which a remount in a user namespace must preserve."""
 
 
 def open_storage(storage: str) -> dict[str, int]:
@@ -38,8 +41,7 @@ def cover(storage: dict[str, int], needed: list[str]) -> None:
         path = os.path.realpath(usual)
         if not os.path.isdir(path) or path in needed:
             continue
-        names = {each[len(path) + 1 :].partition("/")[0] for each in needed if each.startswith(f"{path}/")}
-        kept = {entry: os.open(entry, os.O_PATH) for name in names if os.path.exists(entry := f"{path}/{name}")}
+        kept = {entry: os.open(entry, os.O_PATH) for entry in _list_entries(path, needed) if os.path.exists(entry)}
         if usual in storage:
             bind(storage[usual], path)
         else:
@@ -51,10 +53,28 @@ def cover(storage: dict[str, int], needed: list[str]) -> None:
             bind(original, entry)
 
 
+def is_covered(path: str, needed: list[str]) -> bool:
+    """Return whether `cover` hides a resolved path."""
+    covered = (each for each in map(os.path.realpath, (*_STORED, _SHARED_MEMORY)) if each not in needed)
+    return any(_list_entries(each, [path]) - _list_entries(each, needed) for each in covered)
+
+
+def _list_entries(directory: str, paths: list[str]) -> set[str]:
+    """Return the entries of a directory that hold any of the paths."""
+    prefix = f"{directory}/"
+    return {prefix + each.removeprefix(prefix).partition("/")[0] for each in paths if each.startswith(prefix)}
+
+
 def bind(original: int, target: str) -> None:
     """Mount an open file or directory, with the mounts below it, and close it. Raises OSError."""
     call("mount", b"/proc/self/fd/%d" % original, os.fsencode(target), None, _MS_BIND_REC, None)
     os.close(original)
+
+
+def make_read_only(mount: str) -> None:
+    """Refuse writes to a mount. A device would still take them, so it can no longer be opened. Raises OSError."""
+    flags = _MS_REMOUNT_READ_ONLY_NODEV | os.statvfs(mount).f_flag & _LOCKED_FLAGS
+    call("mount", b"none", os.fsencode(mount), None, flags, None)
 
 
 def _create_mount_point(entry: str, *, directory: bool) -> None:
