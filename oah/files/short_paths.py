@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+_MAX_TMPDIR_BYTES = 50
+"""Chromium adds 46 bytes to TMPDIR for its socket."""
 
 
 @contextmanager
@@ -16,3 +20,14 @@ def short_path(directory: Path) -> Iterator[str]:
         yield f"/proc/self/fd/{descriptor}"
     finally:
         os.close(descriptor)
+
+
+def shorten_tmpdir(tmpdir: str) -> str:
+    """Return a path for a TMPDIR that leaves room for a socket's name. If it differs, its parent must be made a link.
+
+    A link keeps the directory on its mount, unlike /tmp itself. All sessions of a data directory need the same link.
+    """
+    if len(os.fsencode(tmpdir)) <= _MAX_TMPDIR_BYTES:
+        return tmpdir
+    parent, name = os.path.split(tmpdir)
+    return f"/tmp/.oah-{hashlib.sha256(os.fsencode(parent)).hexdigest()[:12]}/{name}"

@@ -13,6 +13,7 @@ from tests.support import eventually
 from tests.support.harnesses.laptop import find_servers
 from tests.support.harnesses.laptop import laptop as open_laptop
 from tests.support.harnesses.up import Up
+from tests.support.samples.scripts import LISTEN_LIKE_CHROMIUM
 
 
 def add_keyed_agent(laptop):
@@ -114,7 +115,8 @@ def test_later_commands_reach_the_results():
         commit = "git -c user.name=a -c user.email=a@example.com commit -q --allow-empty -m start"
         subprocess.run(commit.split(), cwd=laptop.repository, check=True)
         laptop.prefix = ("sh", "-c", 'umask 027; exec "$@"', "sh")
-        done = laptop.exec("--agent", "shell", "--worktree", ".", "--keep", "echo new > n.txt; stat -c %a n.txt")
+        script = f"{LISTEN_LIKE_CHROMIUM} && echo new > n.txt && stat -c %a n.txt"
+        done = laptop.exec("--agent", "shell", "--worktree", ".", "--keep", script)
         assert done.stdout == "640\n"
         session = re.search(r"--session (\w+)", done.stderr)[1]
         assert "n.txt" in laptop.oah("session", "files", session)

@@ -73,7 +73,7 @@ class ReplaceableFiles:
     def _identify_all(self, confinement: Confinement) -> dict[str, int | str]:
         found: dict[str, int | str] = {}
         for path in self._list_watched(confinement.rules):
-            if confinement.view.storage is None or not is_covered(path, list(confinement.view.needed)):
+            if confinement.view.storage is None or not is_covered(path, confinement.view.needed):
                 name = os.fsencode(path).decode(errors="backslashreplace")
                 with suppress(OSError):
                     found[name] = os.readlink(path) if os.path.islink(path) else os.lstat(path).st_ino

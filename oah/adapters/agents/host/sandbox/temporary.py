@@ -6,6 +6,10 @@ import os
 
 from oah.adapters.agents.host.libc import call
 
+TYPE_CHECKING = False  # not importing `typing` speeds up host startup
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
 _STORED = {"/tmp": "tmp", "/var/tmp": "var-tmp"}
 """The directories that outlast a sandbox, with their names in the session's storage."""
 _SHARED_MEMORY = "/dev/shm"
@@ -53,13 +57,25 @@ def cover(storage: dict[str, int], needed: list[str]) -> None:
             bind(original, entry)
 
 
-def is_covered(path: str, needed: list[str]) -> bool:
+def create_link(name: str, target: str) -> bool:
+    """Create a link in a temporary directory, unless it exists. Return whether this user owns such a link now."""
+    try:
+        os.symlink(target, name)
+    except OSError:
+        pass  # It may exist already.
+    try:
+        return os.lstat(name).st_uid == os.geteuid() and os.readlink(name) == target
+    except OSError:
+        return False
+
+
+def is_covered(path: str, needed: Sequence[str]) -> bool:
     """Return whether `cover` hides a resolved path."""
     covered = (each for each in map(os.path.realpath, (*_STORED, _SHARED_MEMORY)) if each not in needed)
     return any(_list_entries(each, [path]) - _list_entries(each, needed) for each in covered)
 
 
-def _list_entries(directory: str, paths: list[str]) -> set[str]:
+def _list_entries(directory: str, paths: Sequence[str]) -> set[str]:
     """Return the entries of a directory that hold any of the paths."""
     prefix = f"{directory}/"
     return {prefix + each.removeprefix(prefix).partition("/")[0] for each in paths if each.startswith(prefix)}
