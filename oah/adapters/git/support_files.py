@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from oah.adapters.homes.layout import resolve_path
 from oah.core.policy.repositories.commands import LEFT_RUNNING
 from oah.core.policy.repositories.variables import format_exports
+from oah.files.short_paths import shorten_tmpdir
 from oah.ports.homes import PreparedHome
 
 SUPPORT_DIRECTORY = ".oah"
@@ -89,6 +90,7 @@ class VariableFiles:
     @property
     def own_paths(self) -> dict[str, str]:
         paths = {path: name for name, path in self.base_variables.items() if name != "PATH"}
+        paths[shorten_tmpdir(self.tmp)] = "TMPDIR"
         return {str(resolve_path(path)): name for path, name in paths.items()} | paths
 
     def load_command(self, variables: Mapping[str, str]) -> str:
