@@ -8,7 +8,7 @@ from typing import IO
 
 from oah.archives import pages
 from oah.archives.tar import END_MARKER, Kind, Member, encode_member
-from oah.core.model.storage.session_file import DIRECTORY_SUFFIX
+from oah.core.model.storage.session_file import DIRECTORY_SUFFIX, list_parents
 from oah.errors import Conflict, OahError
 
 
@@ -32,7 +32,7 @@ def list_pending(sizes: Mapping[str, int], root: str) -> dict[str, Kind]:
     found: dict[str, Kind] = {}
     for path, size in sizes.items():
         if not root or f"{path}/".startswith(f"{root}/"):
-            found |= {each: "directory" for each in _list_parents(path) if len(each) >= len(root)}
+            found |= {each: "directory" for each in list_parents(path) if len(each) >= len(root)}
             if size or not path.endswith(DIRECTORY_SUFFIX):
                 found[path] = "file"
     return {path: found[path] for path in sorted(found, key=lambda each: each.split("/"))}
@@ -42,17 +42,12 @@ def overlay(saved: Iterable[Member], pending: Iterable[Member], kinds: Mapping[s
     """Merge two ordered series of members. `kinds` has all pending entries, which replace the saved ones."""
 
     def is_replaced(member: Member) -> bool:
-        return member.path in kinds or any(kinds.get(each) == "file" for each in _list_parents(member.path))
+        return member.path in kinds or any(kinds.get(each) == "file" for each in list_parents(member.path))
 
     def locate(member: Member) -> list[str]:
         return [] if member.problem else member.path.split("/")  # An escaped path is out of order.
 
     return heapq.merge((each for each in saved if not is_replaced(each)), pending, key=locate)
-
-
-def _list_parents(path: str) -> Iterator[str]:
-    while path := path.rpartition("/")[0]:
-        yield path
 
 
 def encode_archive(members: Iterable[Member]) -> Iterator[bytes]:

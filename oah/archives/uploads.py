@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from tarfile import BLOCKSIZE
 
 from oah.archives.tar import END_MARKER, Member, encode_member, read_end_marker, read_members
-from oah.core.model.storage.session_file import Upload, normalize_path
+from oah.core.model.storage.session_file import Upload, list_parents, normalize_path
 from oah.errors import InvalidRequest
 
 MAX_UPLOADS = 500
@@ -46,7 +46,10 @@ def unpack_uploads(data: bytes) -> list[Upload]:
     found = [_to_upload(each) for each in read_members(archive)]
     if not read_end_marker(archive):
         raise InvalidRequest("the archive is cut short: it lacks tar's end marker")
-    parents = {"", *(each.target.rpartition("/")[0] for each in found)}
+    parents = {"", *(parent for each in found for parent in list_parents(each.target))}
+    directories = parents.union(each.target for each in found if each.is_directory)
+    if both := next((each.path for each in found if not each.is_directory and each.path in directories), None):
+        raise InvalidRequest(f"the archive's member {both[:100]!r} is both a file and a directory")
     uploads = [each for each in found if not (each.is_directory and each.target in parents)]
     if len(uploads) > MAX_UPLOADS:
         raise InvalidRequest(f"an archive may have up to {MAX_UPLOADS} files and empty directories")

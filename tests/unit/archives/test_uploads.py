@@ -77,6 +77,12 @@ def test_archive_of_gnu_tar_is_accepted(tmp_path, tar_format):
     assert unpack_uploads(pack_uploads(uploads)) == uploads
 
 
+@pytest.mark.parametrize("paths", [("x/y", "x"), ("x", "x/y/z")])
+def test_archive_that_uses_a_file_as_a_directory_is_refused(paths):
+    with pytest.raises(InvalidRequest, match="'x' is both a file and a directory"):
+        unpack_uploads(pack_uploads(Upload(path, b"content") for path in paths))
+
+
 def test_global_comment_of_git_archive_is_ignored():
     header = tarfile.TarInfo.create_pax_global_header({"comment": "0" * 40})
     assert unpack_uploads(header + pack_uploads([Upload("a", b"1")])) == [Upload("a", b"1")]
