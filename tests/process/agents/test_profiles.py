@@ -1,11 +1,13 @@
 """Test turns of the built-in agents in real terminals."""
 
 import os
+import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
+import psutil
 import pytest
 
 from oah.adapters.agents.host_client.connection import boottime
@@ -221,6 +223,19 @@ def test_process_pools_call_a_function_that_each_run_defines(harness: Bench) -> 
     agent = harness.open("python")
     assert harness.turn(agent, POOLS.format(exponent=2)).output == "[1, 4, 9]\n" * 2
     assert harness.turn(agent, POOLS.format(exponent=3)).output == "[1, 8, 27]\n" * 2
+
+
+def test_pool_can_replace_a_child_between_two_runs(harness: Bench, tmp_path) -> None:
+    """The child is forked while the interpreter waits for its next input."""
+    agent, started = harness.open("python"), tmp_path / "started"
+    source = f"import multiprocessing as m, os\npool = m.Pool(1, lambda: open('{started}', 'a').write('x'))\n"
+    child = int(harness.turn(agent, source + "pool.apply(os.getpid)").output)
+    source = "_ = pool.apply_async(os.execlp, ['sleep', 'sleep', '600'])"
+    assert harness.turn(agent, source).status == DONE
+    eventually(lambda: psutil.Process(child).name() == "sleep")
+    os.kill(child, signal.SIGKILL)
+    eventually(lambda: started.read_text() == "xx")
+    assert harness.turn(agent, "pool.apply_async(abs, [-1]).get(30)").output == "1\n"
 
 
 def test_script_can_still_choose_its_start_method(harness: Bench) -> None:
