@@ -144,7 +144,7 @@ def test_reviews_need_a_bound_key_and_survive_other_changes_and_an_export(api, r
     client = api.client()
     assert "need --watch" in command(api, f"repo add shop {repo.url} --secret GIT --reviews pushed").stderr
     assert command(api, f"repo add shop {repo.url} --secret GIT --watch --agent claude-code-direct").exit_code == 0
-    assert "oah secret set NAME --origin" in command(api, "repo set shop --reviews pushed").stderr
+    assert f"oah --url {api.url} secret set NAME --origin" in command(api, "repo set shop --reviews pushed").stderr
     client.set_secret("KEY", "dummy-provider-key", origin="https://provider.example.test")
     client.update_workspace("default", defaults={"env": {KEY: {"secret": "KEY"}}})
     assert '+ watch.reviews = "pushed"' in command(api, "repo set shop --reviews pushed").stdout
