@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import copy
 import inspect
+import os
 import random
 import time
 import warnings
@@ -360,6 +361,8 @@ class Transport:
             hint = (
                 "the server's certificate is not trusted; check the host name, or set SSL_CERT_FILE to your CA's file"
             )
+            if (file := os.environ.get("SSL_CERT_FILE")) and not os.path.isfile(file):
+                hint = f"SSL_CERT_FILE names {file}, which is not a file"
         failure = Unavailable(
             f"no answer from {mask_url(self.url)}: {mask_text(str(error)) or type(error).__name__}",
             code="api_unreachable",

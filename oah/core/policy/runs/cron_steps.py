@@ -21,5 +21,5 @@ def refuse_long_steps(cron: str) -> None:
                 raise InvalidRequest(
                     f"'{cron[:80]}' has a step of {step} for the {name}, so it would fire as often as with {period}",
                     code="invalid_cron",
-                    hint="put the step into a larger field, as in `0 */2 * * *` for every two hours",
+                    hint="a step counts only within its own field, so use a larger one, as in `0 */2 * * *`",
                 )
