@@ -89,17 +89,20 @@ class Removal:
             elif depth > _MAX_DEPTH:
                 self._raise_to_top(at, name)
             else:
-                # An empty directory of another user can be deleted, although it cannot be opened.
-                with suppress(PermissionError):
-                    self._empty(at, name, path, depth)
-                if self.budget <= 0:
-                    return
-                os.rmdir(name, dir_fd=at)
-            self.budget -= 1
+                self._remove_directory(at, name, path, depth)
+            self.budget = max(self.budget - 1, 0)
         except FileNotFoundError:
             pass  # Another process deletes the same tree.
         except OSError as error:
             self._failure = self._failure or OSError(error.errno, error.strerror, path)
+
+    def _remove_directory(self, at: int, name: str, path: str, depth: int) -> None:
+        with suppress(OSError):  # Another user's empty directory can be deleted, although it cannot be opened.
+            os.rmdir(name, dir_fd=at)
+            return
+        self._empty(at, name, path, depth)
+        if self.budget > 0:
+            os.rmdir(name, dir_fd=at)
 
     def _empty(self, at: int, name: str, path: str, depth: int) -> None:
         with _unlocked(name, stat.S_IRWXU, at) as directory:

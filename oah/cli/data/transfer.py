@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import errno
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 
+from oah.errors import Conflict
 from oah.files import trees
 
 
@@ -24,15 +26,22 @@ def move_directory(source: Path, target: Path) -> None:
 
 
 def delete_directory(directory: Path) -> None:
-    """Delete a directory, including write-protected parts. Raises OSError."""
+    """Free a directory's name, and delete it with its write-protected parts. Raises OSError or Conflict."""
     remove_leftovers(directory)
     directory.rename(_scratch_path(directory))
-    remove_leftovers(directory)
+    try:
+        trees.remove(_scratch_path(directory))
+    except OSError as error:
+        trash = trees.move_to_trash(_scratch_path(directory))
+        message = f"some files could not be deleted, and remain in {trash}: {error.strerror}"
+        raise Conflict(message, hint="another user may own them; delete that directory as root") from error
 
 
 def remove_leftovers(directory: Path) -> None:
     """Delete the remains of an interrupted copy to this path, or of its deletion. Raises OSError."""
-    trees.remove(_scratch_path(directory))
+    with suppress(OSError):
+        trees.remove(_scratch_path(directory))
+    trees.move_to_trash(_scratch_path(directory))  # Another user's files must not block the project.
 
 
 def _copy(source: Path, target: Path) -> None:

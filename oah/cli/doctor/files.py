@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
+from oah.core.model.fleet.problem import ProblemKind
 from oah.core.model.fleet.worker import WorkerUse
 from oah.core.model.sessions.session import SessionState
 from oah.core.model.storage.home import FileWarningCode
@@ -14,6 +16,7 @@ if TYPE_CHECKING:
     from oah.client import Client
     from oah.core import documents
     from oah.ports.store.protocol import Store
+    from oah.settings import Settings
 
 _MAX_SESSIONS = 500
 _MAX_LISTED = 5
@@ -36,6 +39,15 @@ def examine_stored_files(store: Store) -> Iterator[Finding]:
     """Report open sessions with missing or unsaved files, reading the database directly."""
     page = store.sessions.list_sessions(None, state=SessionState.OPEN, file_warnings=True, limit=_MAX_SESSIONS)
     return _check({each.id: [warning.code for warning in each.home.warnings] for each in page.items if each.home})
+
+
+def examine_trash(settings: Settings) -> Iterator[Finding]:
+    """Name the directories that cannot be deleted on this host. A worker reports them too, but none may be running."""
+    from oah.bootstrap.storage.homes import empty_local_trash
+
+    if paths := [str(each) for each in empty_local_trash(settings)]:
+        message = f"cannot delete all files in {', '.join(paths)}, which usually means that another user owns them"
+        yield warn(ProblemKind.UNDELETED_FILES.value, message, shlex.join(("sudo", "rm", "-rf", *paths)))
 
 
 def check_unsaved_pods(workers: Sequence[documents.Worker]) -> Iterator[Finding]:
