@@ -35,7 +35,7 @@ BOUNDS = {
     "The text is compared with a few known names.": "core/parsing/names",
     "The length of keys is checked first.": "core/parsing/toml_file",
     "The text comes from the operator, or from the user who started the process.": """
-        settings/sources adapters/agents/profiles adapters/agents/profile_inheritance adapters/agents/logs/expressions
+        adapters/agents/profile_inheritance adapters/agents/logs/expressions
         core/dialogue/user_extensions core/dialogue/user_settings core/dialogue/transcripts/resume_rules
     """,
     "The pattern is one of OAH's own, or consists of escaped text.": """

@@ -88,9 +88,9 @@ def test_windows_script_runs_in_a_relative_directory(tmp_path: Path) -> None:
 def test_worker_reports_invalid_and_unknown_profiles() -> None:
     [worker] = eventually(lambda: listed("worker", "list"), within=60, description="the worker registers")
     shown = output("worker", "show", worker)
-    assert "broken.toml: Invalid value" in shown
+    assert "broken.toml: the file, line 1: Invalid value" in shown
     assert "did you mean 'python'?" in shown
-    assert "broken.toml: Invalid value (at end of document)" in call("agent", "check", code=1).stdout
+    assert "broken.toml: the file, line 1: Invalid value" in call("agent", "check", code=1).stdout
 
 
 def test_secret_comes_from_the_directory_with_the_workspace_name() -> None:
