@@ -86,3 +86,11 @@ def verify_secrets(laptop, team):
     )[1]
     assert run(hinted, "another-value").returncode == 0
     assert [each["name"] for each in team.client.secrets()] == ["CRM", "OTHER"]
+
+
+def test_down_suggests_commands_that_find_the_projects_unfinished_runs(laptop, team):
+    laptop.exec("--agent", "shell", "--detach", "sleep 500")
+    login = [Path(sys.executable).with_name("oah"), "login", team.url]
+    subprocess.run(login, input=team.key, cwd=laptop.repository, env=laptop.env, text=True, check=True)
+    advice = laptop.run("down").stderr
+    assert "oah --local run list" in advice and team.url not in advice

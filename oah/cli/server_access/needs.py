@@ -30,6 +30,8 @@ class Need(Flag):
     """The command's effect lasts only while a server is running."""
     OWN_SESSIONS = auto()
     """Unless it names another session, the command works on the project's own ones, even after a login."""
+    LOCAL_SERVERS = auto()
+    """The command acts on this machine's servers, so the commands that it suggests must pass over a login."""
 
 
 def needs[F: Callable[..., object]](need: Need, *, with_option: str | None = None) -> Callable[[F], F]:

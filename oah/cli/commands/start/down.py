@@ -11,10 +11,12 @@ from oah.cli.data.placement import find_private_data_dir
 from oah.cli.data.users import has_workers, stop_servers
 from oah.cli.preloader.link import stop_preloader
 from oah.cli.server_access.connection import Connection, pass_connection
+from oah.cli.server_access.needs import Need, needs
 from oah.errors import Conflict
 
 
 @click.command()
+@needs(Need.LOCAL_SERVERS)
 @pass_connection
 def down(connection: Connection, /) -> None:
     """Stop this project's local servers.
