@@ -2,7 +2,6 @@
 
 import json
 import os
-import ssl
 from datetime import timedelta
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from click.testing import CliRunner
 from oah.cli.main import oah
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Scope
 from oah.services.access import api_keys, workspaces
+from oah.tls import create_client_context
 from tests.support.harnesses.gateway import Gateway, MakeGateway, RawNatsClient, subject
 from tests.support.waiting import eventually
 
@@ -440,7 +440,7 @@ def test_tls_begins_after_info(make_gateway: MakeGateway, certificate: tuple[Pat
     line = gateway.dial()
     info = line.info()
     assert info["tls_required"] is True
-    context = ssl.create_default_context(cafile=str(certificate[0]))
+    context = create_client_context(str(certificate[0]))
     line.socket = context.wrap_socket(line.socket, server_hostname="localhost")
     line.say(b"CONNECT {}\r\nPING\r\n")
     assert line.line() == b"PONG"

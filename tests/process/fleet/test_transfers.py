@@ -188,10 +188,16 @@ def test_upload_that_fails_in_a_later_archive_lists_the_stored_files(fleet, tmp_
 
 
 def test_unforeseen_failure_names_the_files_that_were_written(fleet):
-    session = start_session(fleet)
-    with pytest.raises(Conflict, match=r"^'b' .*written before that: 'a'$"):
-        fleet.client.upload_archive(session, pack_uploads(Upload(path, b"") for path in ("a", "b", "b/c")))
-    assert run(fleet, session, "find . -type f") == ["./a"]
+    """A mount point passes the checks as a regular file, but nothing can be renamed over it."""
+    session = start_session(fleet, "touch b")
+    [obstacle] = run(fleet, session, 'echo "$PWD/b"')
+    subprocess.run(["mount", "--bind", obstacle, obstacle], check=True)
+    try:
+        with pytest.raises(Conflict, match=r"'b'.*written before that: 'a'$"):
+            fleet.client.upload_archive(session, pack_uploads(Upload(path, b"") for path in ("a", "b", "c")))
+    finally:
+        subprocess.run(["umount", "--lazy", obstacle], check=True)
+    assert run(fleet, session, "ls -A") == ["a", "b"]
 
 
 def test_sdk_frees_each_archive_without_a_collection(fleet):

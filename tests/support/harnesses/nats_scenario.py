@@ -21,6 +21,7 @@ async def main() -> dict[str, Any]:
         options["token"] = os.environ["NATS_TOKEN"]
     if os.environ["NATS_CA"]:
         options["tls"] = ssl.create_default_context(cafile=os.environ["NATS_CA"])
+        options["tls"].verify_flags &= ~ssl.VERIFY_X509_STRICT  # The tests' CA has no key usage.
     client = await nats.connect(os.environ["NATS_URL"], **options)
 
     async def ask(subject: str, body: Any = None, headers: Any = None) -> Any:
