@@ -247,6 +247,12 @@ class AgentHost(Protocol):
         Returns False if the agent is unknown or has exited.
         """
 
+    def terminate(self, agent_id: str, grace: timedelta) -> None:
+        """Send SIGTERM to each of the agent's processes, and wait up to `grace` for their exit. Call `kill` next.
+
+        The agent's deadline and a `kill` from another thread still take effect at once.
+        """
+
     def kill(self, agent_id: str, *, timeout: timedelta = UNKILLABLE_AFTER) -> bool:
         """Kill the agent's process tree, and return True once it is verified empty. Idempotent.
 

@@ -80,7 +80,7 @@ class TurnMonitor:
         now = time.monotonic()
         self.timed_out = self._check_timeouts(now)
         if self.timed_out is not None:
-            self.kill()
+            self.terminate()
         elif self._cancelled_at is None and self._control.cancel_requested():
             self._cancelled_at = now
         if self._cancelled_at is not None and not self.killed:
@@ -158,6 +158,12 @@ class TurnMonitor:
                 self._host.signal(self._process.agent_id, signal.SIGTERM)
             case EscalationStep.KILL | EscalationStep.NONE:
                 self.kill()
+
+    def terminate(self) -> None:
+        """Give the process tree a grace period after SIGTERM, unless the worker forces the stop. Then kill it."""
+        if self._control.kill_after() is None:
+            self._host.terminate(self._process.agent_id, self._request.ladder.terminate)
+        self.kill()
 
     def kill(self) -> None:
         """Kill the process tree and record whether it is confirmed dead."""

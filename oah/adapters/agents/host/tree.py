@@ -28,10 +28,18 @@ _ENVIRON_READ = 262144
 class Process:
     """Snapshot of a process's /proc/PID/stat entry."""
 
-    __slots__ = ("pid", "ppid", "sid", "start", "state", "threads")
+    __slots__ = ("group", "ignored_signals", "pid", "ppid", "sid", "start", "state", "threads")
 
-    def __init__(self, pid: int, ppid: int, sid: int, start: int, state: str, threads: int) -> None:
-        self.pid, self.ppid, self.sid, self.start, self.state, self.threads = pid, ppid, sid, start, state, threads
+    def __init__(self, pid: int, fields: list[bytes]) -> None:
+        """Parse the entry's fields that follow the program's name."""
+        self.pid = pid
+        self.state = chr(fields[0][0])
+        self.ppid = int(fields[1])
+        self.group = int(fields[2])
+        self.sid = int(fields[3])
+        self.threads = int(fields[17])
+        self.start = int(fields[19])
+        self.ignored_signals = int(fields[30])
 
     @property
     def alive(self) -> bool:
@@ -72,9 +80,7 @@ def read_process(pid: int) -> Process | None:
     except OSError:
         return None
     fields = line[line.rfind(b")") + 2 :].split()
-    if len(fields) < 20:
-        return None
-    return Process(pid, int(fields[1]), int(fields[3]), int(fields[19]), chr(fields[0][0]), int(fields[17]))
+    return Process(pid, fields) if len(fields) > 30 else None
 
 
 def start_time(pid: int) -> int:
@@ -274,7 +280,7 @@ def freeze(trees: list[Tree], scanner: Scanner, *, rounds: int = 3) -> None:
 def _freeze_one(tree: Tree, members: list[Process]) -> int:
     done = set(tree.frozen)
     count = 0
-    for process in _sort_parents_first(members):
+    for process in sort_parents_first(members):
         fresh = process.alive and not process.stopped and (process.pid, process.start) not in done
         if fresh and send_signal(process.pid, signal.SIGSTOP):
             tree.frozen.append((process.pid, process.start))
@@ -282,7 +288,7 @@ def _freeze_one(tree: Tree, members: list[Process]) -> int:
     return count
 
 
-def _sort_parents_first(members: list[Process]) -> list[Process]:
+def sort_parents_first(members: list[Process]) -> list[Process]:
     """Sort processes so that parents precede their children."""
     by_pid = {process.pid: process for process in members}
 
@@ -301,7 +307,7 @@ def thaw(trees: list[Tree]) -> None:
     for tree in trees:
         order: dict[int, int] = dict(tree.frozen)
         members = [process for pid in order if (process := read_process(pid)) is not None]
-        for process in reversed(_sort_parents_first(members)):
+        for process in reversed(sort_parents_first(members)):
             if process.start == order[process.pid]:
                 send_signal(process.pid, signal.SIGCONT)
         tree.frozen = []

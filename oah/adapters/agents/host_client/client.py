@@ -32,6 +32,8 @@ from oah.ports.terminal import UNKILLABLE_AFTER, ExitCause, ExitNotice, HostLost
 
 SPAWN_SECONDS = 15.0
 _POLL_SECONDS = 0.02
+_ROOT_SHARE_OF_GRACE = 0.2
+"""The part of a grace period that remains for the root process if its descendants do not exit."""
 _DEADLINES_PER_MESSAGE = 500
 _RESTART_PAUSES = (0.0, 0.2, 0.5, 1.0, 2.0, 5.0)
 
@@ -271,6 +273,25 @@ class PtyHostClient:
             return bool(future.result(SPAWN_SECONDS))
         except Unavailable, TimeoutError:
             return False
+
+    def terminate(self, agent_id: str, grace: timedelta) -> None:
+        process = self._processes.get(agent_id)
+        if process is None:
+            return
+        end = time.monotonic() + grace.total_seconds()
+        try:
+            connection = self._require_connection()
+            connection.send("terminate_descendants", agent_id)
+            root_due = end - _ROOT_SHARE_OF_GRACE * grace.total_seconds()
+            while time.monotonic() < root_due:
+                count = connection.request(lambda answer, _: answer[2], "count_descendants", agent_id)
+                if count.result(grace.total_seconds()) == 0:
+                    break
+                time.sleep(_POLL_SECONDS)
+            connection.send("terminate_root", agent_id)
+        except Unavailable, TimeoutError:
+            return
+        process.wait(timedelta(seconds=end - time.monotonic()))
 
     def kill(self, agent_id: str, *, timeout: timedelta = UNKILLABLE_AFTER) -> bool:
         process = self._processes.get(agent_id)

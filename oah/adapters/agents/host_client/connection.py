@@ -242,7 +242,7 @@ class Connection:
             case ("probe",):
                 with contextlib.suppress(Unavailable):  # The loss of the host is handled elsewhere.
                     self.send("alive")
-            case ("spawned" | "refused" | "signalled", request_id, *_):
+            case ("spawned" | "refused" | "signalled" | "counted", request_id, *_):
                 self._resolve_request(request_id, message, fds)
             case _:
                 self._on_message(message)

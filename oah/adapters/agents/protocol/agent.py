@@ -380,7 +380,7 @@ class ProtocolAgent(CodingAgent):
         finally:
             self.steering.end()
         if monitor.cancelled and (turn.state.steps.has_open_tools or control.kill_after() is not None):
-            monitor.kill()  # Some programs confirm a cancel and leave their commands running.
+            monitor.terminate()  # Some programs confirm a cancel and leave their commands running.
         used_tools = turn.state.steps.tool_count > 0
         warnings = self.collect_warnings(turn.signals, used_tools=used_tools)
         # The log may have the same warning with its reason.
