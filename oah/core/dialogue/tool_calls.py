@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 
 from oah.core.dialogue.config.signals import Signal
@@ -49,6 +52,17 @@ def find_commands(tool_input: object) -> tuple[str, ...]:
             return (script,)
         case arguments:
             return (" ".join(arguments),)
+
+
+def unwrap_shell(command: str) -> str:
+    """Return the script that Codex passes to a system shell. Any other program stays visible."""
+    with suppress(ValueError):
+        match shlex.split(command):
+            case [shell, "-lc" | "-c", script] if re.fullmatch(r"((/usr(/local)?)?/bin/)?(ba|da|z)?sh", shell):
+                return script
+            case _:
+                pass
+    return command
 
 
 def _find_strings(value: object) -> Iterator[str]:

@@ -29,7 +29,7 @@ def choose(tmp_path, monkeypatch):
 
 
 def test_tested_version_is_driven_directly_without_a_check(choose, capsys):
-    assert (choose("2.1.358", "claude-agent-acp"), capsys.readouterr().err) == ("claude-code-direct", "")
+    assert (choose("2.1.361", "claude-agent-acp"), capsys.readouterr().err) == ("claude-code-direct", "")
 
 
 @pytest.mark.parametrize(("others", "agent"), [(["claude-agent-acp"], "claude-code-acp"), ([], "claude-code")])
@@ -49,11 +49,11 @@ def test_new_version_that_fails_its_check_gets_the_next_driver_and_is_checked_on
 def test_users_own_profile_is_not_superseded(choose, tmp_path, name):
     (tmp_path / "agents.d").mkdir()
     (tmp_path / f"agents.d/{name}.toml").write_text(f'like = "{name}"\nrecommended = {str("acp" in name).lower()}')
-    assert choose("2.1.358", *["claude-agent-acp"] * ("acp" in name)) == name
+    assert choose("2.1.361", *["claude-agent-acp"] * ("acp" in name)) == name
 
 
 def test_exported_key_decides_before_another_programs_address(choose, monkeypatch):
     monkeypatch.delenv("OPENAI_API_KEY", raising=False)
     monkeypatch.setenv("ANTHROPIC_API_KEY", "dummy-key")
     monkeypatch.setenv("OPENAI_BASE_URL", "http://127.0.0.1:9/v1")
-    assert choose("2.1.358", "codex") == "claude-code-direct"
+    assert choose("2.1.361", "codex") == "claude-code-direct"

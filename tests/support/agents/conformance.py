@@ -129,7 +129,7 @@ LIMITS = [
     ),
     ("*-acp *-direct", "startup_dialog", "The protocol has no startup dialogs."),
     ("claude-code claude-code-headless", "compaction_usage", "The transcript does not record these tokens."),
-    ("codex-acp codex-direct codex-headless", "new_conversation", "The mode has no such command."),
+    ("claude-code-acp codex-acp codex-direct codex-headless", "new_conversation", "The mode has no such command."),
     ("codex-headless", "compaction compaction_usage review", "The mode has no slash commands."),
     (
         "codex-headless",

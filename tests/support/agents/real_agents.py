@@ -77,9 +77,9 @@ class Program:
 
 PROGRAMS: Mapping[str, Program] = {
     "claude-code": Program(
-        package="@anthropic-ai/claude-code@2.1.358", oldest="2.1.197", binary="claude", shell="Bash"
+        package="@anthropic-ai/claude-code@2.1.361", oldest="2.1.197", binary="claude", shell="Bash"
     ),
-    "codex": Program(package="@openai/codex@0.177.3", oldest="0.171.0", binary="codex", shell="exec_command"),
+    "codex": Program(package="@openai/codex@0.182.0", oldest="0.171.0", binary="codex", shell="exec_command"),
     "gemini": Program(package="@google/gemini-cli@0.72.0", oldest="0.61.0", binary="gemini", shell="run_shell_command"),
     "opencode": Program(package="opencode-ai@1.19.5", oldest="1.18.33", binary="opencode", shell="bash"),
     "qwen": Program(package="@qwen-code/qwen-code@0.24.4", oldest="0.15.10", binary="qwen", shell="run_shell_command"),
@@ -90,11 +90,11 @@ PROGRAMS: Mapping[str, Program] = {
 }
 
 ACP_ADAPTERS: Mapping[str, Program] = {
-    "claude-code-acp": Program(package="@agentclientprotocol/claude-agent-acp@0.101.0", binary="claude-agent-acp"),
-    "codex-acp": Program(package="@agentclientprotocol/codex-acp@2.13.0", binary="codex-acp"),
+    "claude-code-acp": Program(package="@agentclientprotocol/claude-agent-acp@0.119.2", binary="claude-agent-acp"),
+    "codex-acp": Program(package="@agentclientprotocol/codex-acp@2.18.0", binary="codex-acp"),
 }
 """Separate packages for programs without an ACP mode. Each brings its own copy of the program."""
-GATEWAYS = {"litellm": Program(package="litellm[proxy]==1.108.22", binary="litellm", pip=True)}
+GATEWAYS = {"litellm": Program(package="litellm[proxy]==1.117.1", binary="litellm", pip=True)}
 CLIENTS = {
     "langchain-mq9": Program(package="langchain-mq9==0.3.5", binary="python", pip=True),
     "schemathesis": Program(package="schemathesis==4.32.5", binary="python", pip=True),

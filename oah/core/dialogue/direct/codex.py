@@ -5,14 +5,13 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 
 from oah.core.dialogue.direct.content import ModelQuestion, quote_file, read_answers
 from oah.core.dialogue.direct.decisions import Decision, ToolRequest
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text
 from oah.core.dialogue.protocol.turn import INTERNAL_ERROR, RpcError
-from oah.core.dialogue.tool_calls import MAX_ERROR_CHARACTERS
+from oah.core.dialogue.tool_calls import MAX_ERROR_CHARACTERS, unwrap_shell
 from oah.core.dialogue.user_configuration import OWN_MODE
 
 
@@ -114,7 +113,7 @@ def describe_item(item: Json, *, ended: bool) -> Json | None:
     if server := get_text(item, "server"):
         title = f"{server}: {get_text(item, 'tool')}"
     if command := get_text(item, "command"):
-        given["command"] = _unwrap_shell(command)
+        given["command"] = unwrap_shell(command)
     outcome = "completed" if item.get("status", "completed") == "completed" else "failed"
     changes = get_list(item, "changes")
     return {
@@ -128,17 +127,6 @@ def describe_item(item: Json, *, ended: bool) -> Json | None:
         "content": [diff for change in changes for diff in _list_diffs(get_object(change))],
         "locations": [{"path": path} for change in changes if (path := get_text(change, "kind", "move_path"))],
     }
-
-
-def _unwrap_shell(command: str) -> str:
-    """Return the script that Codex passes to a system shell. Any other program stays visible."""
-    with suppress(ValueError):
-        match shlex.split(command):
-            case [shell, "-lc" | "-c", script] if re.fullmatch(r"((/usr(/local)?)?/bin/)?(ba|da|z)?sh", shell):
-                return script
-            case _:
-                pass
-    return command
 
 
 def _list_diffs(change: Json) -> list[Json]:
@@ -163,7 +151,7 @@ def select_side(hunk: str, sign: str) -> str:
 def parse_approval(params: Json) -> ToolRequest:
     """Parse a request to run a command, reach a host or change files. The call's item has the changes."""
     call: dict[str, object] = {"toolCallId": get_text(params, "itemId")}
-    command = _unwrap_shell(get_text(params, "command"))
+    command = unwrap_shell(get_text(params, "command"))
     extra = {name: params[name] for name in ("networkApprovalContext", "additionalPermissions") if params.get(name)}
     if extra:  # A question about a command shows nothing but that command.
         call |= {"kind": "other", "title": command or "Network access", "rawInput": {**extra, "cwd": params.get("cwd")}}
@@ -190,7 +178,7 @@ def _parse_decision(offered: object, params: Json) -> Decision | None:
     if isinstance(offered, str) and offered in _DECISIONS:
         return Decision(*_DECISIONS[offered], response)
     words = get_list(offered, "acceptWithExecpolicyAmendment", "execpolicy_amendment")
-    prefix = _unwrap_shell(shlex.join(map(str, words)))
+    prefix = unwrap_shell(shlex.join(map(str, words)))
     if prefix and prefix.isprintable():
         return Decision("allow_always", f"Yes, and don't ask again for commands that start with `{prefix}`", response)
     return None

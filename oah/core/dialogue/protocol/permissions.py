@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from oah.core.dialogue.protocol.fields import Json, get_list, get_text
-from oah.core.dialogue.tool_calls import find_commands
+from oah.core.dialogue.tool_calls import find_commands, unwrap_shell
 from oah.core.model.runs.question import MAX_QUESTION_CHARACTERS, Choice, DialogKind, Question
 from oah.errors import InvalidRequest
 
@@ -39,6 +39,7 @@ class PermissionPrompt:
 
     def __init__(self, call: Json, options: Sequence[PermissionOption]) -> None:
         self.call = dict(call)
+        call = _without_login_shell(call)
         self._options: dict[Choice, PermissionOption] = {}
         for kind, label in _LABELS.items():
             for index, option in enumerate(each for each in options if each.kind == kind):
@@ -92,6 +93,14 @@ def list_edits(call: Json) -> tuple[dict[str, str], ...]:
         if get_text(each, "type") == "diff"
     )
     return edits if sum(len(text) for edit in edits for text in edit.values()) <= MAX_QUESTION_CHARACTERS else ()
+
+
+def _without_login_shell(call: Json) -> Json:
+    """Return the call with the script itself. Codex's adapter leaves a script of several lines in `/bin/bash -lc`."""
+    command = get_text(call, "rawInput", "command")
+    if not (command.startswith("/") and command.split()[1:2] == ["-lc"]):
+        return call
+    return {**call, "rawInput": {**call["rawInput"], "command": unwrap_shell(command)}}
 
 
 def _describe(call: Json) -> str:

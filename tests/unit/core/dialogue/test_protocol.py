@@ -164,3 +164,17 @@ def test_step_reports_each_new_input_and_waits_for_it_if_its_tool_always_has_som
         steps.update_tool({"toolCallId": "a", "rawInput": given})
     reported = [each.data["input"] for each in steps.take_reports() if each.name == "Bash"]
     assert reported == [*placeholders, partial, whole]
+
+
+@pytest.mark.parametrize(
+    ("command", "shown"),
+    [
+        ("/bin/bash -lc 'touch a\ntouch b'", "touch a\ntouch b"),
+        ("/bin/bash -lc 'touch a' && rm b", "/bin/bash -lc 'touch a' && rm b"),
+        ("/tmp/bash -lc 'touch a'", "/tmp/bash -lc 'touch a'"),
+        ("bash -c 'touch a'", "bash -c 'touch a'"),
+    ],
+)
+def test_permission_question_shows_the_script_of_a_login_shell(command, shown):
+    question = PermissionPrompt({"kind": "execute", "rawInput": {"command": command}}, OPTIONS).question
+    assert (question.text.partition("\n")[2], question.commands) == (shown, (shown,))
