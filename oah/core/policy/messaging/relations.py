@@ -51,7 +51,7 @@ def _list_borrowed_rights(sender: Session, recipient: Session, rules: AdmissionR
     """Return the settings through which a recipient could do something for the sender that the sender cannot."""
     provider = pick_provider_variables(recipient, rules)
     compared = replace(recipient, env={name: value for name, value in recipient.env.items() if name not in provider})
-    ignored = {"messages_from"}
+    ignored = {"messages_from", "max_memory_bytes", "max_processes"}  # These give no access to anything.
     if all(
         each.lane.profile in rules.default_permissions and "permissions" not in each.options
         for each in (sender, recipient)
