@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from oah.core.model.sessions.applies import choose_start
+from oah.core.model.sessions.applies import MergeStart, choose_start
 from oah.errors import Conflict
 from tests.support.harnesses.file_exchange import read_files
 from tests.support.harnesses.worktree_session import WorktreeSession
@@ -217,9 +217,9 @@ CHOICES = {
 """The stories whose last apply stops, with the option that gives what the person wants."""
 
 
-@pytest.mark.parametrize("name", STORIES)
-def test_apply_after_a_rebase_is_right_or_names_the_command_that_is(tmp_path, name):
-    story, session = STORIES[name], WorktreeSession(tmp_path, create_repository(tmp_path / "repository", FILES))
+def play(root, story):
+    """Return a session after a story's last turn, which is not applied yet."""
+    session = WorktreeSession(root, create_repository(root / "repository", FILES))
     for step in story.steps:
         if isinstance(step, Turn):
             session.work(step)
@@ -227,6 +227,13 @@ def test_apply_after_a_rebase_is_right_or_names_the_command_that_is(tmp_path, na
         else:
             session.user.shell(step)
     session.work(story.last_turn)
+    return session
+
+
+@pytest.mark.parametrize("name", STORIES)
+def test_apply_after_a_rebase_is_right_or_names_the_command_that_is(tmp_path, name):
+    story = STORIES[name]
+    session = play(tmp_path, story)
     option = CHOICES.get(name)
     if option:
         before = read_files(session.user.cwd)
@@ -238,3 +245,28 @@ def test_apply_after_a_rebase_is_right_or_names_the_command_that_is(tmp_path, na
     story.check(session, session.apply(start=start))
     session.work("echo later > later")
     story.check(session, session.apply())
+    for number in range(2 if option == "--only-new" else 0):
+        session.user.shell(COMMIT)
+        session.work(f"{REBASE}; echo {number} > later")
+        story.check(session, session.apply())
+        assert (session.user.cwd / "later").read_text() == f"{number}\n"
+
+
+@pytest.mark.parametrize(
+    ("turns", "script"),
+    [
+        pytest.param(["echo other > k"], f"rm k; {COMMIT}", id="other file removed"),
+        pytest.param(["rm j", "echo junk > j"], f"rm j; {COMMIT}", id="file dropped and written again"),
+        pytest.param([], "rm n", id="new work thrown away"),
+    ],
+)
+def test_only_new_answers_only_for_the_work_that_it_has_kept_out(tmp_path, turns, script):
+    session = play(tmp_path, STORIES["junk file deleted, commit"])
+    session.apply(start=MergeStart.LAST)
+    for turn in turns:
+        session.work(f"{turn}; echo more >> b")
+        session.apply()
+    session.user.shell(script)
+    session.work(f"{REBASE}; echo later > later")
+    with pytest.raises(Conflict, match="has work again"):
+        session.apply()

@@ -47,6 +47,7 @@ NEW_RECORD = replace(
     missing={"a": ["f0"]},
     restored=["a"],
     is_rejection=True,
+    is_only_new=True,
 )
 NEW_STORED = STORED | {
     "changes": {"": {"patch": "", "digest": "d", "base": "t", "head": "h", "tree_base": "b"}},
@@ -54,6 +55,7 @@ NEW_STORED = STORED | {
     "missing": {"a": ["f0"]},
     "restored": ["a"],
     "is_rejection": True,
+    "is_only_new": True,
 }
 
 
