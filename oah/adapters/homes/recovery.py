@@ -92,6 +92,8 @@ class Recovery:
                 self._damage = self._damage or str(error)
                 if self._same_host and all(map(self._trees.exists, self._needed)):
                     return Recovered(warnings=self._check("the files on this host", exact=False))
+        if HOME in self._needed and not (previous.has_files or previous.was_held):
+            return Recovered(missing=self._needed)  # No run has left files, and no conversation describes any.
         return Recovered(missing=self._needed, warnings=self._check("", exact=True, missing=self._needed))
 
     def _is_current(self, name: str) -> bool:

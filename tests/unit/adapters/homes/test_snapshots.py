@@ -29,7 +29,7 @@ from oah.core.model.storage.session_file import PageRequest
 from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage.snapshots import needs_disk_space
 from oah.errors import Conflict, NotFound
-from tests.support.harnesses.moving_session import MovingSession, shell
+from tests.support.harnesses.moving_session import MovingSession, as_resumed, shell
 
 
 @pytest.fixture
@@ -221,7 +221,24 @@ def test_attempts_that_were_lost_before_any_save_start_again_on_another_host(
         moving.start(host, "touch ~/partial")
         moving.settle(moving.place.state)
     assert moving.run("b", "ls ~; touch ~/work") == []
-    assert moving.session.home.has_files
+    assert moving.session.home.has_files and not moving.warnings
+
+
+@pytest.mark.parametrize(("was_held", "warnings"), [(False, []), (True, ["files_lost"])])
+def test_session_without_files_loses_none_unless_it_was_held_for_an_upload(moving, was_held, warnings):
+    moving.rules = replace(moving.rules, mode=HomeMode.LOCAL)
+    moving.run("a", "true")
+    if was_held:
+        moving.settle(as_resumed(moving.session.home))
+    moving.run("b", "true")
+    assert moving.warnings == warnings
+
+
+def test_conversation_that_outlives_the_files_of_an_unsaved_attempt_is_warned(moving):
+    moving.start("a", "touch ~/talk partial")
+    moving.settle(moving.place.state)
+    shutil.rmtree(moving.place.cwd)
+    assert (moving.run("a", "ls ~"), moving.warnings) == (["talk"], ["files_lost"])
 
 
 def test_working_directory_that_is_never_saved_does_not_hold_the_session(moving):
