@@ -31,6 +31,7 @@ _PROBLEM_TEXTS = {
     "no_workers": "Runs have no worker",
     "worker_pressure": "A worker is short of a resource",
     "stalled_session": "A session is stalled",
+    "session_held": "Sessions are held for missing files",
     "long_waits": "Runs wait long for a slot",
     "dead_letters": "Messages could not be delivered",
     "broker_unavailable": "Redis is unavailable",

@@ -22,7 +22,7 @@ class LimitSettings(Section):
     """Maximum size of a run's patch. Use 0 to take no diffs."""
     download_bytes: int = Field(default=256 * 1024 * 1024, ge=0)
     """Maximum size of a session file to download. Uploads are limited by `body_bytes`."""
-    home_bytes: int = Field(default=64 * 1024 * 1024, ge=0)
+    home_bytes: int = Field(default=2 * 1024**3, ge=0)
     """Maximum size of a home in a snapshot. Above it, rebuildable directories are left out first."""
     work_bytes: int = Field(default=2 * 1024**3, ge=0)
     """Maximum size of a working directory in a snapshot. With 0, none is saved, and sessions cannot be forked."""

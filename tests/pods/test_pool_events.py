@@ -132,7 +132,7 @@ def test_run_waits_for_a_full_quota_with_the_reason_and_starts_once_there_is_roo
 
 
 def test_sessions_that_are_too_large_to_save_do_not_stop_their_pool(oah):
-    download = "echo kept > report.txt; mkdir ~/tools; head -c 70M /dev/urandom > ~/tools/library"
+    download = "echo kept > report.txt; mkdir ~/tools; truncate -s 3G ~/tools/library"
     repaired, closed = (Script(oah, "default").submit(download) for _ in range(2))
     for session in (repaired, closed):
         assert "files_not_saved" in [each["code"] for each in session.result()["file_warnings"]]

@@ -18,7 +18,7 @@ def test_upgrade_with_busy_pods_keeps_their_files_or_reports_the_loss(tmp_path, 
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
     with Release(tmp_path_factory.mktemp("clone")) as oah:
         oah.install(POOLS, chart=tmp_path / "deploy/helm/oah", image="oah-previous")
-        unsaved = Script(oah, "default").submit("mkdir ~/tools; head -c 70M /dev/urandom > ~/tools/library")
+        unsaved = Script(oah, "default").submit("mkdir ~/tools; truncate -s 3G ~/tools/library")
         short, long = (Script(oah, "default").hold(f"echo {name} > report.txt") for name in ("short", "long"))
         assert "files_not_saved" in [each["code"] for each in unsaved.result()["file_warnings"]]
         old_pods = {each.pod for each in (unsaved, short, long)}

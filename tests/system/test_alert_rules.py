@@ -35,6 +35,7 @@ FAULTS = {
     "OahScheduleStalled": problem("stalled_schedule"),
     "OahWakeChain": problem("wake_chain"),
     "OahFilesNotDeleted": problem("undeleted_files"),
+    "OahSessionsHeld": problem("session_held"),
     "OahPodLost": problem("lost_pod"),
     "OahDatabaseLoginRefused": {'oah_sql_errors_total{kind="login_refused"}': "0+1"},
     "OahStartBudgetBurn": {"oah_pool_oldest_wait_seconds": "90 0+0x18 " * 21 + "0+0"},

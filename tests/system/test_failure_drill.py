@@ -88,7 +88,7 @@ class Drill:
         wait_for(lambda: not self.prometheus.alerts(), "no alert")
 
     def fail_checkpoints(self):
-        command = "head -c 70000000 /dev/zero > ~/sdk; sleep 500"
+        command = "truncate -s 3G ~/sdk; sleep 500"
         run = self.ask(Response(tool="Bash", arguments={"command": command, "timeout": 600_000}))
         self.expect("OahSessionsNotArchived", "exist only on one host")
         self.client.cancel(run)

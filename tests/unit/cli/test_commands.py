@@ -158,6 +158,14 @@ def test_closing_a_busy_session_is_a_conflict(call: Oah) -> None:
     assert (result.exit_code, result.stderr) == (4, "error: a run is active (hint: --cancel)\n")
 
 
+@pytest.mark.parametrize(
+    "arguments", ["", "ses_1 --missing-files", "ses_1 --dry-run", "ses_1 --workspace a", "--missing-files --unkillable"]
+)
+def test_resume_refuses_a_mix_of_one_session_and_a_selection(call: Oah, arguments: str) -> None:
+    result, api = call("session", "resume", *arguments.split(), routes={})
+    assert (result.exit_code, "--missing-files" in result.stderr, api.requests) == (2, True, [])
+
+
 @pytest.mark.parametrize("verb", ["pause", "resume"])
 def test_pause_and_resume(call: Oah, verb: str) -> None:
     routes = {

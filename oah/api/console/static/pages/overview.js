@@ -26,6 +26,7 @@ const PROBLEM_PAGES = {
   undeleted_files: "fleet",
   no_workers: "fleet",
   failing_pool: "runs?status=failed,timed_out",
+  session_held: "sessions",
   silent_runs: "runs?status=running",
   quarantine: "recovery",
   dead_letters: "recovery?tab=dead_letters",
