@@ -524,6 +524,14 @@ groups:
           summary: "Worker {{ $labels.culprit }} cannot delete a session's files; oah doctor names them"
           runbook_url: docs/how-to/runbooks.md#oahfilesnotdeleted
           dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
+      - alert: OahSessionsHeld
+        expr: oah:problems{kind="session_held"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Sessions of workspace {{ $labels.workspace }} are held because their files are missing"
+          runbook_url: docs/how-to/runbooks.md#oahsessionsheld
+          dashboard_url: /d/oah-overview?viewPanel=48083&var-cluster={{ or $labels.cluster $externalLabels.cluster }}&var-deployment={{ $labels.oah_deployment }}
       - alert: OahPodLost
         expr: oah:problems{kind="lost_pod", cause!="leaving"}
         for: 5m
