@@ -7,6 +7,7 @@ a file as it is. That commit stays as it is once the filter works, so the blobs 
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping
 from enum import Enum, auto
 
@@ -14,7 +15,6 @@ from oah.core.model.repositories.outgoing import FilteredBlob, FilterTrial
 from oah.core.policy.repositories.publishing import name_files
 from oah.errors import AgentError
 
-_ENCRYPTING = re.compile(r"crypt|sops|vault|strongbox|secret|gpg|(?<![a-z])age(?![a-z])", re.IGNORECASE)
 _NOT_FOR_FILTERS = re.compile(
     r"(GIT|OAH|LC|BASH)_\w*|HOME|PWD|TMPDIR|XDG_CONFIG_HOME|LD_PRELOAD|LD_AUDIT|ENV|CDPATH|POSIXLY_CORRECT|SHELLOPTS"
 )
@@ -55,45 +55,33 @@ def classify(blob: FilteredBlob, trial: FilterTrial | None) -> Verdict:
     return Verdict.FILTER_FAILS if trial.encoded is None else Verdict.UNFILTERED
 
 
-def check_filters(trials: Mapping[FilteredBlob, FilterTrial | None]) -> list[str]:
-    """Return warnings about the blobs that are pushed without their filter. The oldest blob must come first.
+def check_filters(trials: Mapping[FilteredBlob, FilterTrial | None]) -> None:
+    """Raise `publish_contains_secret` unless each blob is known to be its filter's output.
 
-    Raises:
-        AgentError: `publish_contains_secret` if that filter's name suggests encryption, or `hook_failed` if it fails.
+    OAH cannot know what a filter keeps from the server, so all filters count alike. The oldest blob must come first.
     """
-    groups: dict[tuple[str, Verdict], list[FilteredBlob]] = {}
-    for blob, trial in trials.items():
-        if (verdict := classify(blob, trial)) is not Verdict.FILTERED:
-            groups.setdefault((blob.filter, verdict), []).append(blob)
-    for (name, verdict), blobs in groups.items():
-        if _ENCRYPTING.search(name):
-            raise _refuse_plain_text(name, verdict, blobs)
-    for (name, verdict), blobs in groups.items():
-        if verdict is Verdict.FILTER_FAILS:
-            message = f"the git filter {name_files([name])} fails on {_name_paths(blobs)}, so nothing was pushed"
-            raise AgentError(message, code="hook_failed", hint="make it work with the variables of the check")
-    return [_warn(name, verdict, blobs) for (name, verdict), blobs in groups.items()]
+    verdicts = {blob: classify(blob, trial) for blob, trial in trials.items()}
+    refused = [blob for blob, verdict in verdicts.items() if verdict is not Verdict.FILTERED]
+    if not refused:
+        return
+    oldest = refused[0]
+    alike = (each for each in refused if (each.filter, verdicts[each]) == (oldest.filter, verdicts[oldest]))
+    raise _refuse(oldest, verdicts[oldest], sorted({each.path for each in alike}))
 
 
-def _refuse_plain_text(name: str, verdict: Verdict, blobs: list[FilteredBlob]) -> AgentError:
-    encrypting = f"the encrypting filter {name_files([name])}"
-    undo = f"if the agent has committed them, ask it to run `git reset {blobs[0].commit[:12]}~`, which keeps the files"
+def _refuse(oldest: FilteredBlob, verdict: Verdict, paths: list[str]) -> AgentError:
+    name = name_files([oldest.filter])
+    command = name_files([f"git config {shlex.quote(f'filter.{oldest.filter}.clean')} COMMAND"])
+    install = f"install the filter in the repository's setup, with its own installer or with {command}; then "
+    undo = f"ask the agent to run `git reset {oldest.commit[:12]}~`, which keeps the files, and publish again"
     problem, effect, remedy = {
-        Verdict.NO_FILTER: (f"the clone lacks {encrypting}", "would", "unlock the repository in its setup; "),
-        Verdict.FILTER_FAILS: (f"{encrypting} fails", "would", "make it work with the variables of the check; "),
-        Verdict.UNFILTERED: (f"a commit is not known to have passed through {encrypting}", "could", ""),
+        Verdict.NO_FILTER: (f"the clone lacks the git filter {name}", "would", install),
+        Verdict.FILTER_FAILS: (
+            f"the git filter {name} fails",
+            "would",
+            "make it work with the check's variables; then ",
+        ),
+        Verdict.UNFILTERED: (f"a commit is not known to have passed through the git filter {name}", "could", ""),
     }[verdict]
-    message = f"{problem}, so nothing was pushed: {_name_paths(blobs)} {effect} reach the server in plain text"
+    message = f"{problem}, so nothing was pushed: {name_files(paths)} {effect} reach the server unfiltered"
     return AgentError(message, code="publish_contains_secret", hint=remedy + undo)
-
-
-def _warn(name: str, verdict: Verdict, blobs: list[FilteredBlob]) -> str:
-    if verdict is Verdict.NO_FILTER:
-        problem = f"the clone lacks the filter {name_files([name])}, so these files were pushed without it"
-    else:
-        problem = f"a pushed version of these files may not have passed through the filter {name_files([name])}"
-    return f"{problem}: {_name_paths(blobs)}"
-
-
-def _name_paths(blobs: list[FilteredBlob]) -> str:
-    return name_files(sorted({each.path for each in blobs}))

@@ -53,7 +53,7 @@ _FAILURES = {
     "run_timeout": "I ran out of time. Mention me to carry on.",
     "wait_timeout": "Nobody answered my question, so I stopped. Mention me to carry on.",
     "publish_conflict": "My changes conflict with newer commits. Mention me to resolve that.",
-    "publish_contains_secret": "My changes contain a secret, so I haven't published this. Mention me to remove it.",
+    "publish_contains_secret": "My changes may expose a secret, so I haven't published this. Mention me to fix that.",
 }
 _REFUSALS = {
     "person_budget_exhausted": f"Your budget is used up. Ask {_ADMIN} to raise it, or send this again when it renews.",

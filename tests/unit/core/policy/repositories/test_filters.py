@@ -1,4 +1,4 @@
-"""Test which blobs count as a filter's output, and which others stop a push."""
+"""Test which blobs count as a filter's output, and that all others stop a push."""
 
 import pytest
 
@@ -48,39 +48,31 @@ def test_blob_counts_only_as_the_filters_output(found, is_final, verdict):
     assert classify(blob(is_final=is_final), found) is verdict
 
 
-@pytest.mark.parametrize("name", ["git-crypt", "git-crypt-staging", "crypt", "SOPS", "ansible-vault", "age", "git-age"])
-def test_encrypting_filter_stops_the_push(name):
-    with pytest.raises(AgentError, match=r"`a\.conf` would reach the server in plain text") as caught:
-        check_filters({blob("strip", "x.nb"): trial(encoded=None), blob(name): None})
-    assert caught.value.code == "publish_contains_secret"
-
-
+@pytest.mark.parametrize("name", ["git-crypt", "nbstripout", "lfs"])
+@pytest.mark.parametrize("is_final", [True, False])
 @pytest.mark.parametrize(
     ("found", "problem", "effect", "remedy"),
     [
-        (None, "the clone lacks the encrypting filter `crypt`", "would", "unlock the repository in its setup; if"),
-        (trial(encoded=None), "the encrypting filter `crypt` fails", "would", "make it work"),
-        (trial(), "a commit is not known to have passed through the encrypting filter `crypt`", "could", "if the"),
+        (None, "the clone lacks the git filter `{}`", "would", "`git config filter.{}.clean COMMAND`"),
+        (trial(encoded=None), "the git filter `{}` fails", "would", "make it work"),
+        (trial(), "a commit is not known to have passed through the git filter `{}`", "could", "ask the agent"),
     ],
 )
-def test_refusal_names_the_cause_and_undoes_the_oldest_commit(found, problem, effect, remedy):
+def test_refusal_names_the_cause_and_undoes_the_oldest_commit(name, is_final, found, problem, effect, remedy):
+    trials = {
+        blob(name, "filtered", commit="e" * 16): trial(encoded="blob"),
+        blob(name, "b", is_final=is_final): found,
+        blob("other", "c", commit="f" * 16): found,
+        blob(name, "a", commit="f" * 16): found,
+    }
     with pytest.raises(AgentError) as caught:
-        check_filters({blob(path="b"): found, blob(path="a", commit="f" * 16): found})
-    assert caught.value.message == f"{problem}, so nothing was pushed: `a`, `b` {effect} reach the server in plain text"
-    assert caught.value.hint.startswith(remedy) and "`git reset 0123456789ab~`" in caught.value.hint
-
-
-@pytest.mark.parametrize("name", ["nbstripout", "image", "ident"])
-@pytest.mark.parametrize(("found", "words"), [(None, "the clone lacks"), (trial(), "may not have passed")])
-def test_other_filter_gives_a_warning(name, found, words):
-    [warning] = check_filters({blob(name, "x.nb"): found, blob(): trial(decoded="text")})
-    assert f"`{name}`" in warning and warning.endswith(": `x.nb`") and words in warning
-
-
-def test_other_filter_that_fails_stops_the_push():
-    with pytest.raises(AgentError, match=r"filter `strip` fails on `x\.nb`") as caught:
-        check_filters({blob("strip", "x.nb"): trial(encoded=None)})
-    assert (caught.value.code, caught.value.hint) == ("hook_failed", "make it work with the variables of the check")
+        check_filters(trials)
+    error = caught.value
+    assert error.code == "publish_contains_secret"
+    assert (
+        error.message == f"{problem.format(name)}, so nothing was pushed: `a`, `b` {effect} reach the server unfiltered"
+    )
+    assert remedy.format(name) in error.hint and "`git reset 0123456789ab~`" in error.hint
 
 
 def test_filters_get_no_variable_that_steers_git_or_the_shell():
