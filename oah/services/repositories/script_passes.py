@@ -10,7 +10,8 @@ from dataclasses import asdict, replace
 
 from oah.core.model.changes.change import UNAPPROVED
 from oah.core.model.runs.run import Run
-from oah.core.policy.changes.scripts import Progress, ScriptPass, plan_attempt
+from oah.core.policy.changes.scripts import Progress, ScriptPass, plan_attempt, refuse_continuation
+from oah.core.policy.runs.continuation import is_asked_to_continue
 from oah.errors import AgentError
 from oah.ports.clone import Clone, NoteKind
 from oah.services.repositories.attempt import CheckoutRecord, digest_text
@@ -36,6 +37,7 @@ class ScriptPasses:
         if plan == "skip":
             record.warn("the script did not run again, because its result is already published")
         elif plan == "rewind" and last is not None:
+            self._require_permission_to_repeat()  # A refused run must keep its edits.
             self._write(replace(last, progress="running"))  # An interrupted rewind leaves half of the pass.
             try:
                 self._clone.history.rewind_script(last.ignored)
@@ -59,6 +61,7 @@ class ScriptPasses:
 
     def begin(self, record: CheckoutRecord) -> None:
         """Remember the files that precede the script."""
+        self._require_permission_to_repeat()
         self.forget()  # The earlier note must never describe the new starting point.
         ignored = self._clone.history.mark_script_start()
         self._write(replace(self._describe(record), ignored=tuple(ignored)))
@@ -69,6 +72,10 @@ class ScriptPasses:
         """Record that this run's script has ended successfully, or has passed the check."""
         if (last := self._read()) is not None and last.run_id == self._run.id:
             self._write(replace(last, progress=progress))
+
+    def _require_permission_to_repeat(self) -> None:
+        if is_asked_to_continue(self._run):
+            raise refuse_continuation(self._run, AgentError)
 
     def _describe(self, record: CheckoutRecord) -> ScriptPass:
         script = digest_text(self._run.input)

@@ -3,7 +3,7 @@
 import pytest
 
 from oah.core.model.changes.change import PendingFiring, StartRequest
-from oah.errors import InvalidRequest
+from oah.errors import Conflict, InvalidRequest
 from tests.support.harnesses.attempts import AGENT
 from tests.support.harnesses.change_world import NAME, results
 
@@ -104,23 +104,42 @@ def test_requeued_script_does_not_bring_back_a_commit_that_a_person_removed(worl
     assert (row(world)["state"], shop.files(NAME)) == ("open", {"version", "log"})
 
 
-def test_script_that_is_asked_to_continue_repeats_with_a_warning(world, tmp_path):
+def test_requeue_refuses_to_continue_a_script_that_would_repeat(world, tmp_path):
     world.add("shop")
     world.start(f"echo 1 >> {tmp_path}/log; false")
     failed = row(world)["run_id"]
+    with pytest.raises(Conflict, match="would run again") as refused:
+        world.client.requeue(failed, start="continue")
+    assert (refused.value.code, world.client.run(failed)["error"]["code"]) == ("cannot_continue", "exit_nonzero")
+    assert (tmp_path / "log").read_text() == "1\n"
+
+
+def test_worker_refuses_to_continue_a_script_if_only_an_earlier_one_was_pushed(world, tmp_path):
+    shop = world.add("shop")
+    world.start("echo 1 >> log", pr=True)
+    world.settle()
+    hook = shop.path / "hooks/pre-receive"
+    hook.write_text("#!/bin/sh\nexit 1")
+    hook.chmod(0o755)
+    world.start(f"echo 2 | tee -a log >> {tmp_path}/log", pr=True, run={"max_retries": 0})
+    failed = row(world)["run_id"]
+    hook.unlink()
     world.client.requeue(failed, start="continue")
     world.settle()
-    warnings = world.client.run(failed)["warnings"]
-    assert ((tmp_path / "log").read_text(), sum("could not continue" in each for each in warnings)) == ("1\n1\n", 1)
+    assert (world.client.run(failed)["error"]["code"], (tmp_path / "log").read_text()) == ("cannot_continue", "2\n")
+    world.client.publish(world.client.run(failed)["session_id"])
+    world.settle()
+    assert shop.read(NAME, "log") == "1\n2\n", "the refusal keeps the script's edits"
 
 
-def test_plain_requeue_does_not_repeat_a_script_that_has_pushed(world):
+@pytest.mark.parametrize("start", ["repeat", "continue"])
+def test_requeue_does_not_repeat_a_script_that_has_pushed(world, start):
     shop = world.add("shop")
     world.forge.forbidden = "/pulls"
     world.start("echo 1 >> log", pr=True)
     failed = row(world)["run_id"]
     world.forge.forbidden = None
-    world.client.requeue(failed)
+    world.client.requeue(failed, start=start)
     assert (row(world)["state"], shop.read(NAME, "log")) == ("open", "1\n")
 
 

@@ -8,6 +8,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
+from oah.core.model.changes.change import read_mark
+from oah.core.model.runs.run import Run
+from oah.core.model.sessions.session import Session
+from oah.errors import OahError
+
 Progress = Literal["running", "ended", "checked"]
 
 
@@ -39,3 +44,25 @@ def plan_attempt(last: ScriptPass | None, current: ScriptPass) -> Literal["build
         return "skip" if is_same_run else "build"
     repeats_failed_check = last.progress == "ended" and last.script == current.script
     return "rewind" if is_same_run or repeats_failed_check else "build"
+
+
+def is_sure_to_repeat(run: Run, session: Session) -> bool:
+    """Return whether a run's input is a change's script that the session's record does not show as ended and pushed.
+
+    For any other script, only the clone knows whether the push had this run's result.
+    """
+    mark, checkout = read_mark(session), session.checkout
+    if mark is None or not mark.is_script or run.options.get("publish", {}).get("skip_agent"):
+        return False
+    if checkout is None or checkout.published_commit is None or checkout.finished_turn is None:
+        return True
+    return checkout.finished_turn.run_id != run.id
+
+
+def refuse_continuation[E: OahError](run: Run, kind: type[E]) -> E:
+    """Build the error for a script that was asked to continue, and would repeat its effects instead."""
+    return kind(
+        f"run {run.id} cannot continue, because its script would run again from its start",
+        code="cannot_continue",
+        hint="check its effects outside the repository, and then requeue it without `--start continue`",
+    )

@@ -130,6 +130,7 @@ FLAGS = {
     "origin_mismatch": (False, True),
     "secret_bound": (False, True),
     "hosts_forbidden": (False, True),
+    "cannot_continue": (False, True),
     "prompt_blocked": (False, True),
     "agent_stopped": (False, True),
     "input_too_large": (False, True),
