@@ -79,7 +79,7 @@ class RepositoryCalls(ClientBase):
         return self._fetch(documents.EnvironmentFile, "GET", path, params=omit_none(workspace=workspace))
 
     def delete_repository(self, name: str, *, workspace: Ref | None = None) -> documents.RepositoryOptions:
-        """Delete a stored repository. Its sessions and its secret stay.
+        """Delete a stored repository and the grants to read it. Its sessions and its secret stay.
 
         Args:
             name: Name of the repository.

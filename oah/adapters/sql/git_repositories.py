@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from typing import Any
 
-from sqlalchemy import Connection, delete, select, update
+from sqlalchemy import Connection, Row, delete, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.documents import CHECKOUT, Document
@@ -82,21 +82,19 @@ class GitDefinitionRepository(Repository):
         query = select(repositories).filter_by(workspace_id=workspace_id).order_by(repositories.c.name)
         with self._database.read() as connection:
             rows = connection.execute(query).all()
-        return {
-            row.name: {"name": row.name, **_decode_definition(row.fields)}
-            for row in rows
-            if isinstance(row.fields, dict) and "url" in row.fields
-        }
+        return {name: {"name": name, **fields} for name, fields in _decode_definitions(rows).items()}
 
     def delete_repository(self, workspace_id: WorkspaceId, name: str, *, by: str) -> dict[str, Any]:
         statement = delete(repositories).filter_by(workspace_id=workspace_id, name=name)
-        with self._database.write() as connection:
-            fields = connection.execute(statement.returning(repositories.c.fields)).scalar()
+        with self._transaction() as transaction:
+            readers = _drop_read_grants(transaction, workspace_id, name, by=by)
+            fields = transaction.connection.execute(statement.returning(repositories.c.fields)).scalar()
             if fields is None:
                 raise NotFound(f"repository {name} not found")
-            write_audit_entries(
-                connection, [build_audit_entry(by, "repository.deleted", name, {"workspace_id": workspace_id})]
-            )
+            entry = build_audit_entry(by, "repository.deleted", name, {"workspace_id": workspace_id})
+            write_audit_entries(transaction.connection, [entry])
+        for reader in readers:
+            self._update_sessions(workspace_id, reader, None)
         return {"name": name, **_decode_definition(fields)}
 
     def record_checkout(self, fence: RunFence, checkout: Checkout) -> bool:
@@ -166,6 +164,26 @@ def _write_definition(
     transaction.connection.execute(row.on_conflict_do_update(index_elements=["workspace_id", "name"], set_=values))
     entry = build_audit_entry(by, "repository.set", name, {"workspace_id": workspace_id, "url": fields["url"]})
     write_audit_entries(transaction.connection, [entry])
+
+
+def _drop_read_grants(transaction: Transaction, workspace_id: WorkspaceId, name: str, *, by: str) -> list[str]:
+    """Remove the grants to read a repository, so that a later one of its name inherits none. Return their holders."""
+    query = select(repositories).filter_by(workspace_id=workspace_id).order_by(repositories.c.name)
+    rows = transaction.connection.execute(query.with_for_update()).all()
+    readers = _decode_definitions(row for row in rows if row.name != name)
+    readers = {reader: fields for reader, fields in readers.items() if name in fields.get("reads", ())}
+    for reader, fields in readers.items():
+        if remaining := [each for each in fields.pop("reads") if each != name]:
+            fields["reads"] = remaining
+        _write_definition(transaction, workspace_id, reader, fields, by=by)
+    return list(readers)
+
+
+def _decode_definitions(rows: Iterable[Row[Any]]) -> dict[str, dict[str, Any]]:
+    """Return the fields of each readable row by its name."""
+    return {
+        row.name: _decode_definition(row.fields) for row in rows if isinstance(row.fields, dict) and "url" in row.fields
+    }
 
 
 def _decode_definition(stored: Mapping[str, Any]) -> dict[str, Any]:

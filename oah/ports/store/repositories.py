@@ -27,7 +27,7 @@ class RepositoryStore(Protocol):
         """Return each repository's fields, including its name, ordered by name."""
 
     def delete_repository(self, workspace_id: WorkspaceId, name: str, *, by: str) -> dict[str, Any]:
-        """Delete a repository and return its fields. Raises `NotFound`."""
+        """Delete a repository and the grants to read it, and return its fields. Raises `NotFound`."""
 
     def record_checkout(self, fence: RunFence, checkout: Checkout) -> bool:
         """Store the session's checkout state, or return False if the fence no longer matches."""

@@ -26,13 +26,12 @@ class StoredDefinitions:
 
     Attributes:
         definition: The fields of its stored repository. Empty if it has none.
-        reads: The other repositories that it may read. `unknown` names those that are not stored.
+        reads: The other repositories that it may read. A grant for a name that is not stored has no effect.
         teams: The repositories whose skills and instructions it gets.
     """
 
     definition: Mapping[str, Any]
     reads: Sequence[GitRepository] = ()
-    unknown: Sequence[str] = ()
     teams: Sequence[GitRepository] = ()
 
 
@@ -47,7 +46,6 @@ def read_stored_definitions(
     return StoredDefinitions(
         definition=stored.get(repository.name, {}),
         reads=[from_stored(GitRepository, stored[name]) for name in names if name in stored],
-        unknown=[name for name in names if name not in stored],
         teams=[from_stored(GitRepository, each) for each in stored.values() if each.get("team_skills")],
     )
 

@@ -31,6 +31,17 @@ def test_open_session_follows_the_stored_repository_except_for_its_overrides_and
     assert client.session(session)["repository"] == {"name": "shop", "url": f"{URL}/moved", "fix_turns": 5, **fields}
 
 
+def test_deleted_repository_loses_its_read_grants_also_if_its_name_returns(client):
+    for name, reads in (("lib", ["lib"]), ("app", ["lib", "shop"]), ("tool", ["lib"])):
+        client.set_repository(name, URL, reads=reads)
+    session = client.create_session("shell", repository="app")["id"]
+    client.delete_repository("lib")
+    client.set_repository("lib", f"{URL}/private")
+    grants = {each["name"]: each.get("reads") for each in client.repositories()}
+    assert grants == {"app": ["shop"], "lib": None, "shop": None, "tool": None}
+    assert client.session(session)["repository"]["reads"] == ["shop"]
+
+
 def test_stored_repository_reserves_its_signing_key_and_gives_each_session_a_branch(client):
     stored = client.set_repository("shop", URL, signing_secret="KEY", branch="bot/{session}")
     assert client.repositories() == [stored]

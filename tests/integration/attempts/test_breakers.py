@@ -10,15 +10,13 @@ from click.testing import CliRunner
 from oah.cli.main import oah
 from oah.client import Client
 from oah.errors import AgentError
-from oah.services.dispatch.breakers import AdvanceBreakers
-from oah.services.dispatch.placement import SessionPlacement
 from tests.support import eventually
 from tests.support.agents.scripted_agent import Agent, Script, failure, hold
 from tests.support.harnesses.attempts import AGENT, ENDED
-from tests.support.harnesses.store_driver import EPOCH, RawDatabase
+from tests.support.harnesses.breaker_site import ONE_SLOT, advance, await_held, find_problems, queue, start_trial
+from tests.support.harnesses.store_driver import RawDatabase
 
 KEY = {"ANTHROPIC_API_KEY": {"secret": "model-key"}}
-ONE_SLOT = {"worker": {"slots": 1}}
 REJECTED = failure("provider_authentication", error_message="401")
 
 
@@ -26,38 +24,8 @@ def check_key(turn):
     return None if turn.env["ANTHROPIC_API_KEY"] == "good-dummy-key" else REJECTED
 
 
-def queue(site, count, run=None, **fields):
-    sessions = [site.client.create_session(AGENT, **fields)["id"] for _ in range(count)]
-    return [site.client.submit(session, "Work.", **run or {})["id"] for session in sessions]
-
-
-def advance(site):
-    AdvanceBreakers(site.store.breakers, SessionPlacement(site.store, site.resources.broker), is_enabled=True)(EPOCH)
-
-
-def await_held(site, runs):
-    """Wait until each run has ended or is held, and return the held ones."""
-
-    def is_settled(run):
-        found = site.client.run(run)
-        return found["status"] in ENDED or (found["wait_reason"] or {}).get("code") == "circuit_open"
-
-    for run in runs:
-        eventually(lambda run=run: is_settled(run))
-    return [run for run in runs if site.status(run) == "queued"]
-
-
-def find_problems(client):
-    return [each for each in client.problems() if each["kind"] != "no_leader"]
-
-
 def invoke(site, command, text=None):
     return CliRunner().invoke(oah, shlex.split(command)[1:], env=site.command_env, input=text)
-
-
-def start_trial(site):
-    RawDatabase(site.database_url).query("UPDATE breakers SET next_trial_at = since WHERE next_trial_at IS NOT NULL")
-    advance(site)
 
 
 def test_rejected_key_holds_only_its_workspace_until_the_secret_changes(site, caplog):

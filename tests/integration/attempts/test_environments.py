@@ -139,9 +139,8 @@ def test_session_reads_current_copies_of_the_granted_repositories_and_has_the_te
         test "$(git ls-remote --get-url {usual}-docs)" = {usual}-docs; test "$(cat .claude/skills/*/SKILL.md)" = old
         if git -C a push -q origin HEAD:refs/heads/mine; then exit 1; fi
         unset GIT_ALLOW_PROTOCOL; git -C a submodule -q add {usual}.git inner""")
-    [warning] = site.run()["warnings"]
-    assert "repository gone: no repository has that name" in warning
-    assert "oah_repository_mirror_failures_total 1.0" in site.client.metrics()
+    result = site.run()
+    assert (result["error"], result["warnings"]) == (None, [])
     assert all(each in site.agent.programs[0].spec.options["instructions"] for each in (url, "British"))
 
     git(protos, "commit", "-qm", "Second", "--allow-empty")
@@ -162,9 +161,9 @@ def test_worker_mirrors_only_the_urls_that_it_allows(open_site):
     store_other(site, "protos", {"api": b"1\n"})
     site.start_worker(settings={"worker": {"repositories": (site.repository()["url"],)}})
     site.open_session(repository="shop")
-    [warning] = site.run()["warnings"]
-    assert "OAH_WORKER__REPOSITORIES" in warning
-    assert not Path(site.agent.programs[0].spec.tmp, ".oah/repositories").exists()
+    result = site.run()
+    assert (result["code"], site.agent.programs) == ("repository_forbidden", [])
+    assert "OAH_WORKER__REPOSITORIES" in result["error"]["message"]
 
 
 def test_stored_setup_opts_in_and_cannot_replace_the_agent_program(open_site):

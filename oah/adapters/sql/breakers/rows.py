@@ -101,6 +101,8 @@ def encode_breaker(breaker: Breaker) -> dict[str, Any]:
         circuit["dependency_traits"] = circuit["traits"]
         # Release 0.9.0 reads this as one unknown session's breaker, which holds nothing, is no problem and expires.
         circuit |= {"kind": CircuitKind.PROVIDER, "traits": [f"={breaker.circuit.worker_id}"]}
+    if breaker.circuit.kind is CircuitKind.COPY:  # Release 0.12.0 reads this as a git server that no session uses.
+        circuit |= {"kind": CircuitKind.REPOSITORY, "is_copy": True}
     outdone = breaker.outdone
     host = breaker.avoided_host
     evidence = {
@@ -130,9 +132,10 @@ def encode_breaker(breaker: Breaker) -> dict[str, Any]:
 def _breaker_from_row(row: Any) -> Breaker:
     stored = row.circuit
     worker_id = stored.get("worker_id")
+    kind = CircuitKind.COPY if stored.get("is_copy") else CircuitKind(stored["kind"])
     circuit = Circuit(
         id=row.id,
-        kind=CircuitKind.WORKER if worker_id else CircuitKind(stored["kind"]),
+        kind=CircuitKind.WORKER if worker_id else kind,
         workspace_id=row.workspace_id,
         subject=stored["subject"],
         scope=stored["scope"],

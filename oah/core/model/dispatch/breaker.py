@@ -1,8 +1,9 @@
 """Circuit breakers, which keep one fault outside the tasks from failing every run.
 
 A *circuit* is something that several sessions of one workspace depend on: a model provider with one key, a git server
-with one credential, or one worker. Its *breaker* counts consecutive failures. While the breaker is open, those sessions
-stay away from the circuit, except for *trials*. A program that cannot start at all has a `WorkerFault` instead.
+with one credential, another repository that they get a copy of, or one worker. Its *breaker* counts consecutive
+failures. While the breaker is open, those sessions stay away from the circuit, except for *trials*. A program that
+cannot start at all has a `WorkerFault` instead.
 
 A worker may fail with only one *dependency*: one model or one repository, used with one credential.
 """
@@ -26,6 +27,7 @@ class CircuitKind(StrEnum):
 
     PROVIDER = "provider"
     REPOSITORY = "repository"
+    COPY = "copy"
     WORKER = "worker"
 
 

@@ -18,7 +18,7 @@ from oah.core.model.fleet.worker import WorkerReport, WorkerState, WorkerUse
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.runs.error_owners import get_fault
 from oah.core.model.runs.run import Run
-from oah.core.policy.dispatch.circuits import is_in_scope
+from oah.core.policy.dispatch.circuits import has_passed_trial, is_in_scope
 
 FAILURES_TO_OPEN = 3
 """A breaker opens once this many attempts have failed, with no success in between."""
@@ -121,7 +121,7 @@ def add_success(breaker: Breaker, circuits: Sequence[Circuit], started_at: datet
     """
     if started_at < breaker.since:
         return breaker
-    if any(is_in_scope(breaker, each) for each in circuits):
+    if any(is_in_scope(breaker, each) or has_passed_trial(breaker, each) for each in circuits):
         return _close(breaker, now)
     of_peers = [each for each in circuits if each.worker_id and each.scope == breaker.circuit.scope]
     is_peer = breaker.circuit.worker_id and of_peers and of_peers[0].id != breaker.circuit.id
@@ -294,8 +294,6 @@ def _is_obsolete(breaker: Breaker, seen: Observation, now: datetime) -> bool:
         lifetime = MEMORY + (breaker.plan.interval if breaker.plan else timedelta(0))
         is_misplaced = get_fault(breaker.code).is_refusal  # Release 0.10.0 counted these against workers.
         return is_misplaced or now - breaker.failed_at >= lifetime
-    if get_fault(breaker.code).circuit is None:  # Release 0.9.0 also opened breakers for the catch-all codes.
-        return True
     if seen.held_runs or seen.has_unheld_session:
         return False
     lifetime = timedelta.max if seen.pending_trials else MEMORY

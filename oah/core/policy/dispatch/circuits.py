@@ -1,7 +1,7 @@
 """Find the circuits that a session depends on.
 
-A *circuit* is a model provider or a git server, used with one credential, or a worker. A session's *traits* are its ID
-and, for a provider, digests of its environment variables. See `oah.core.model.dispatch.breaker`.
+A *circuit* is a model provider or a git server, used with one credential, a copied repository, or a worker. A session's
+*traits* are its ID and, for a provider, digests of its environment variables. See `oah.core.model.dispatch.breaker`.
 """
 
 from __future__ import annotations
@@ -10,11 +10,13 @@ import hashlib
 import json
 import re
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 from oah.core.model.dispatch.breaker import Breaker, Circuit, CircuitKind
 from oah.core.model.ids import WorkerId
 from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.repositories.repository import GitRepository
 from oah.core.model.runs.error_owners import get_fault
 from oah.core.model.sessions.session import Session
 from oah.core.policy.providers.resolution import resolve_provider
@@ -67,6 +69,36 @@ def _build_repository_circuit(session: Session) -> Circuit | None:
     )
 
 
+def list_copy_circuits(session: Session) -> list[Circuit]:
+    """Return the circuits of a session's copies: one for all team repositories, and one for each read grant."""
+    repository = session.repository
+    if repository is None or repository.name is None:
+        return []
+    return [_build_copy_circuit(session, granted) for granted in (None, *repository.reads)]
+
+
+def find_copy_circuit(session: Session, copied: GitRepository, *, is_team: bool) -> Circuit:
+    """Return one of `list_copy_circuits`, with the name and the secret of the repository that has failed."""
+    circuit = _build_copy_circuit(session, None if is_team else copied.name)
+    return replace(circuit, subject=copied.name or copied.url, secrets=(copied.secret,) if copied.secret else ())
+
+
+def _build_copy_circuit(session: Session, granted: str | None) -> Circuit:
+    """Build the circuit of a granted repository, or for None that of all team repositories.
+
+    The teams have a circuit for each profile, because only a worker knows whether a profile takes their files.
+    """
+    source = ("grant", granted) if granted else ("teams", session.lane.profile)
+    return Circuit(
+        id=_digest(CircuitKind.COPY, session.workspace_id, source),
+        kind=CircuitKind.COPY,
+        workspace_id=session.workspace_id,
+        subject=granted or "",
+        scope=session.lane.pool,
+        traits=frozenset({_SESSION_TRAIT + session.id}),
+    )
+
+
 def find_worker_circuit(session: Session, worker_id: WorkerId, used: Sequence[Circuit] = ()) -> Circuit:
     """Return the circuit of a worker, which the sessions of one workspace and lane share.
 
@@ -97,7 +129,8 @@ def _list_dependency_traits(used: Iterable[Circuit | None]) -> frozenset[str]:
 def find_dependency_traits(breaker: Breaker, session: Session, *, with_repository: bool = True) -> frozenset[str]:
     """Return the traits of a session's dependencies, for a comparison with those of a worker's breaker."""
     provider = _build_provider_circuit(session, breaker.circuit.variables, ())
-    return _list_dependency_traits((provider, _build_repository_circuit(session) if with_repository else None))
+    repository = _build_repository_circuit(session) if with_repository else None
+    return _list_dependency_traits((provider, repository, *list_copy_circuits(session)))
 
 
 def shares_fault(breaker: Breaker, session: Session) -> bool:
@@ -120,6 +153,15 @@ def is_in_scope(breaker: Breaker, circuit: Circuit) -> bool:
     return circuit.id == breaker.circuit.id and (breaker.is_general or circuit.scope == breaker.circuit.scope)
 
 
+def has_passed_trial(breaker: Breaker, circuit: Circuit) -> bool:
+    """Return whether a success with `circuit` shows that a trial of a copy's breaker has got all its copies.
+
+    The trial may no longer need the failed repository, for example because that was deleted.
+    """
+    is_trial = any(_SESSION_TRAIT + each in circuit.traits for each in breaker.trials)
+    return is_trial and breaker.circuit.kind is circuit.kind is CircuitKind.COPY
+
+
 def covers(breaker: Breaker, circuit: Circuit) -> bool:
     """Return whether a breaker applies to a session with this circuit.
 
@@ -138,6 +180,8 @@ def covers_session(breaker: Breaker, session: Session) -> bool:
     """Return whether a session depends on a breaker's circuit. No session depends on a certain worker."""
     if breaker.circuit.kind is CircuitKind.PROVIDER:
         return covers(breaker, _build_provider_circuit(session, breaker.circuit.variables, ()))
+    if breaker.circuit.kind is CircuitKind.COPY:
+        return any(covers(breaker, each) for each in list_copy_circuits(session))
     circuit = find_repository_circuit(session)
     return circuit is not None and covers(breaker, circuit)
 
@@ -147,6 +191,8 @@ def describe_fault(breaker: Breaker) -> str:
     circuit = breaker.circuit
     if circuit.worker_id:
         return f"the worker that has a free slot keeps failing the runs of {circuit.subject} with {breaker.code}"
+    if circuit.kind is CircuitKind.COPY:
+        return f"the repository {circuit.subject} cannot be copied, with {breaker.code}{_describe_traits(breaker)}"
     credential = f"the secret {' or '.join(circuit.secrets)}" if circuit.secrets else "the sessions' credential"
     system = "git server" if circuit.kind is CircuitKind.REPOSITORY else "model provider"
     fault = get_fault(breaker.code)

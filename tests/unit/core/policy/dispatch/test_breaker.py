@@ -11,15 +11,18 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.worker import WorkerState, WorkerUse
 from oah.core.model.providers.provider_error import ProviderError
 from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.repositories.repository import GitRepository
 from oah.core.model.runs.error_owners import get_fault
 from oah.core.policy.dispatch import breaker as policy
 from oah.core.policy.dispatch.breaker import Admission, Candidate, Observation, PendingRun, Withdrawal
 from oah.core.policy.dispatch.circuits import (
     covers_session,
     describe_fault,
+    find_copy_circuit,
     find_provider_circuit,
     find_repository_circuit,
     find_sole_session,
+    list_copy_circuits,
 )
 from tests.support.samples.breakers import DELAY, LANE, RULES, failure_of, session_value, worker_value
 from tests.support.samples.run_values import at, run_value
@@ -214,7 +217,7 @@ CLOSED = "closed"
         (OPEN, {}, 900, GONE),
         (fail("a"), {}, 1, CLOSED),
         (fail("a"), {}, 900, GONE),
-        (replace(OPEN, code="provider_error"), BACKLOG, 1, GONE),
+        (replace(OPEN, code="repository_not_found"), BACKLOG, 1, ("next",)),
         (TRYING, PENDING, 1000, ("trial",)),
         (TRYING, BACKLOG | PENDING, 31, ("trial",)),
         (TRYING, BACKLOG | PENDING, 32, ("trial", "next")),
@@ -260,6 +263,47 @@ def test_closed_breaker_keeps_only_the_runs_that_it_excuses():
     closed = replace(OPEN, plan=None, failures=0, failed_at=at(9), failed_runs=(), excused_runs=OPEN.failed_runs)
     trying = replace(TRYING, outdone=PeerSuccess(at(1)), avoided_host=Host("w.1", LANE))
     assert advance(trying, 9, is_working=True) == replace(closed, rejected_at=None)
+
+
+def reader(name="s", *, lane=LANE, **fields):
+    repository = {"url": "https://git.example/shop", "name": "shop", "reads": ["lib"]} | fields
+    return session_value(name, lane=lane, options={"repository": repository})
+
+
+def fail_copies(*, is_team):
+    copied = GitRepository(url="https://git.example/lib", name="lib", secret="git")
+    breaker = None
+    for name in "abc":
+        breaker = fail(name, breaker=breaker, circuit=find_copy_circuit(reader(name), copied, is_team=is_team))
+    return breaker
+
+
+@pytest.mark.parametrize(
+    ("session", "needs_team", "needs_grant"),
+    [
+        pytest.param(reader(), True, True, id="alike"),
+        pytest.param(reader(name="t", url="https://git.example/web", reads=["ui", "lib"]), True, True, id="also reads"),
+        pytest.param(reader(reads=["ui"]), True, False, id="other grant"),
+        pytest.param(reader(lane=Lane("default", "shell")), False, True, id="other profile"),
+        pytest.param(
+            session_value(options={"repository": {"url": "https://git.example/shop"}}), False, False, id="url"
+        ),
+        pytest.param(session_value(), False, False, id="no repository"),
+    ],
+)
+@pytest.mark.parametrize("is_team", [True, False])
+def test_copys_breaker_concerns_only_the_sessions_that_need_it(session, needs_team, needs_grant, is_team):
+    breaker = fail_copies(is_team=is_team)
+    is_needed = needs_team if is_team else needs_grant
+    assert (breaker.circuit.subject, breaker.circuit.secrets) == ("lib", ("git",))
+    assert covers_session(breaker, session) is is_needed
+    assert any(is_disproved(breaker, each, at(1)) for each in list_copy_circuits(session)) is is_needed
+
+
+def test_trial_that_has_lost_its_grant_closes_only_a_copys_breaker():
+    [circuit] = list_copy_circuits(reader("trial", reads=[]))
+    trying = policy.begin_trial(fail_copies(is_team=False), "trial", at(0))
+    assert [is_disproved(each, circuit, at(1)) for each in (trying, TRYING)] == [True, False]
 
 
 def test_repository_circuit_has_the_id_that_earlier_releases_stored():
