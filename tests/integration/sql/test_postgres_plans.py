@@ -1,7 +1,7 @@
 """Test that hot statements use indexes regardless of backlog, even with stale plans.
 
-Statements are prepared on empty, analysed tables and executed after a burst without another ANALYZE. Cost is measured
-in pages touched.
+Statements are prepared on empty or nearly empty, analysed tables and executed after a burst without another
+ANALYZE. Cost is measured in pages touched.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def hot(sessions: list[str], runs: list[str]) -> dict[str, tuple[str, dict[str, 
 
 
 class Planned:
-    """A connection whose statements were prepared on empty tables."""
+    """A connection whose statements were prepared before the burst."""
 
     def __init__(self, connection: BoundedConnection) -> None:
         self.connection = connection
@@ -111,17 +111,25 @@ def walked(plan: dict[str, Any]) -> int:
     return max(int(node.get("Rows Removed by Filter", 0) * node["Actual Loops"]) for node in nodes(plan))
 
 
-@pytest.fixture(scope="module")
-def plan_costs(postgres_server: Any) -> Iterator[dict[str, tuple[dict[str, Any], dict[str, Any]]]]:
+@pytest.fixture(scope="module", params=[0, 80], ids=["empty", "nearly-empty"])
+def plan_costs(
+    request: pytest.FixtureRequest, postgres_server: Any
+) -> Iterator[dict[str, tuple[dict[str, Any], dict[str, Any]]]]:
     """Return each statement's executed plan before and after the burst."""
     name = postgres_server.create()
     url = postgres_server.url(name)
+    store_driver = StoreDriver(open_store(url), url)
+    early = [f"early-{n}" for n in range(request.param)]
+    for session in early:
+        store_driver.session(session)
+    store_driver.send(*map(store_driver.new, early))
+    for session in early:
+        store_driver.settle(store_driver.start(session))
     with postgres_server.connect(name) as connection:
         connection.execute("ANALYZE")
     connection = Connector(url).open_hot()
     connection.autocommit = True
     planned = Planned(connection)
-    store_driver = StoreDriver(open_store(url), url)
     sessions = [f"s{n:02}" for n in range(SESSIONS)]
     for session in sessions:
         store_driver.session(session)
@@ -129,6 +137,10 @@ def plan_costs(postgres_server: Any) -> Iterator[dict[str, tuple[dict[str, Any],
     few = {k: planned.explain(k, sessions[::10], [f"{s}-0000" for s in sessions[::10]]) for k in planned.names}
     for n in range(1, BURST):
         store_driver.send(*(store_driver.new(session, f"{session}-{n:04}") for session in sessions))
+    for n in range(SESSIONS):  # A probe for one session's active run must not read those of the others.
+        store_driver.session(f"busy-{n}")
+        store_driver.submit(f"busy-{n}")
+        store_driver.start(f"busy-{n}")
     many = {k: planned.explain(k, sessions[::10], [f"{s}-0000" for s in sessions[::10]]) for k in planned.names}
     yield {k: (few[k], many[k]) for k in planned.names}
     store_driver.store.close()
@@ -142,6 +154,7 @@ def test_stale_plans_touch_bounded_pages_after_burst(
 ) -> None:
     few, many = plan_costs[name]
     assert not [node for node in nodes(many) if node["Node Type"] == "Seq Scan"]
+    assert "ix_runs_workspace_id_status" not in {node.get("Index Name") for node in nodes(many)}
     assert walked(many) <= 8
     # An index of 10,000 runs is one or two levels deeper than an index of 40.
     assert pages(many) <= 2 * pages(few) + 60, (pages(few), pages(many))

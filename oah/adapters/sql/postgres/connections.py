@@ -86,13 +86,16 @@ MARK_ONE = """
 UPDATE session_owners SET seen_at = clock_timestamp()
 WHERE session_id = %(session)s AND claim_token = %(token)s AND worker_id = %(worker)s
 """
-SIGNALS = """
+# The array keeps the planner from dropping the order, which rules out an index on the status of all sessions' runs.
+ACTIVE_RUN = """FROM runs WHERE session_id = ANY(ARRAY[c.session_id]) AND status IN ('running', 'waiting_tool')
+  ORDER BY session_id LIMIT 1"""
+SIGNALS = f"""
 SELECT r.session_id, r.id, r.attempt, r.claim_token, r.cancel_requested_at IS NOT NULL, r.stop_reason,
   r.cancel_requested_by, CASE WHEN r.status = 'waiting_tool' THEN 0
     ELSE (extract(epoch FROM clock_timestamp() - o.heard_at) * 1000000)::bigint END
 FROM unnest(%(sessions)s::text[], %(tokens)s::text[]) AS c(session_id, token)
 CROSS JOIN LATERAL (SELECT session_id, id, attempt, claim_token, status, cancel_requested_at, cancel_requested_by,
-    stop_reason FROM runs WHERE session_id = c.session_id AND status IN ('running', 'waiting_tool') LIMIT 1) r
+    stop_reason {ACTIVE_RUN}) r
 LEFT JOIN LATERAL (SELECT heard_at FROM session_owners WHERE session_id = c.session_id LIMIT 1) o ON true
 WHERE r.claim_token = c.token
   AND (r.cancel_requested_at IS NOT NULL OR r.status = 'waiting_tool' OR o.heard_at IS NOT NULL)

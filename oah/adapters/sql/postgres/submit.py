@@ -71,7 +71,8 @@ SELECT r.id, r.attempt, r.claim_token, r.status IN ('running', 'waiting_tool'), 
       CROSS JOIN LATERAL (SELECT parent_run_id, session_id FROM runs WHERE id = a.parent LIMIT 1) p
       WHERE a.depth < {MAX_TREE_DEPTH}
   ) SELECT max(depth) FROM above),
-  (SELECT count(*) FROM runs c WHERE c.parent_run_id = r.id AND {LIVE_CHILD}),
+  (SELECT count(*) FROM (SELECT FROM runs WHERE parent_run_id = ANY(ARRAY[r.id]) AND {LIVE_CHILD}
+    ORDER BY parent_run_id) live),
   (SELECT count(*) FROM runs c WHERE c.parent_run_id = r.id AND {CHILD}),
   (SELECT count(*) FROM sessions s WHERE s.parent_run_id = r.id AND {CHILD})
 FROM runs r WHERE r.id = ANY(%(runs)s)
