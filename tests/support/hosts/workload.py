@@ -16,6 +16,8 @@ from typing import NamedTuple
 from oah.client import Client
 from oah.errors import Conflict, Unavailable
 
+AGENTS = ("shell", "exec")
+WORKSPACE_WEIGHTS = {"large": 3, "medium": 2, "small": 1}
 BUSY_SESSIONS = 4
 RUNS_PER_SESSION = 25
 _SCRIPT = (
@@ -45,9 +47,15 @@ class Workload:
         self._client = Client(url, key, timeout=10)
         self._lines: list[Line] = []
         self._bytes_read = 0
+        self._kinds = zip(itertools.cycle(AGENTS), itertools.cycle(WORKSPACE_WEIGHTS))
+        for name, weight in WORKSPACE_WEIGHTS.items():
+            with suppress(Conflict):  # The reply to an earlier request was lost.
+                self._repeat(partial(self._client.create_workspace, name, weight=weight))
 
     def open_session(self) -> str:
-        return str(self._repeat(partial(self._client.create_session, "shell"))["id"])
+        """Open a session with the next agent, in the next workspace."""
+        agent, workspace = next(self._kinds)
+        return str(self._repeat(partial(self._client.create_session, agent, workspace=workspace))["id"])
 
     def submit(self, session: str, *, ticks: int = 1, pause: str = "sleep 0.25") -> tuple[str, int]:
         """Return the session and the number of the new run."""
