@@ -33,7 +33,14 @@ from oah.adapters.redis.factory import open_broker
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import ClaimToken, EpochId, RunId, SessionId, WorkerId, WorkspaceId
 from oah.core.model.runs.run import ReadyClass
-from oah.core.policy.dispatch.claim_order import ClaimOrderRules, ClaimOrderView, build_claim_order
+from oah.core.policy.dispatch.claim_order import (
+    ClaimOrderRules,
+    ClaimOrderView,
+    Turns,
+    build_claim_order,
+    build_class_cycle,
+    use_turns,
+)
 from oah.ports.broker.protocol import Broker, ClaimRequest, EnqueueRequest, FreeRequest, TargetPlacement, WorkspaceLimit
 
 LANE = Lane("default", "shell")
@@ -60,6 +67,7 @@ class Start:
 class _Worker:
     name: WorkerId
     idle: int
+    turns: Turns
     claims: int = 0
 
 
@@ -89,7 +97,9 @@ class Pool:
         self._chance = random.Random(self.seed)
         self._submitted: dict[SessionId, tuple[str, ReadyClass, float]] = {}
         self._ends: list[tuple[float, int, _Worker, SessionId, ClaimToken]] = []
-        self._workers = [_Worker(WorkerId(f"w{n}.1"), self.slots) for n in range(self.workers)]
+        self._workers = [
+            _Worker(WorkerId(f"w{n}.1"), self.slots, build_class_cycle(self.rules)) for n in range(self.workers)
+        ]
 
     def submit(
         self, workspace: str, runs: int, ready_class: ReadyClass = ReadyClass.INTERACTIVE, *, priority: int = 0
@@ -125,8 +135,8 @@ class Pool:
         self.claims += 1
         token = ClaimToken(f"{next(self._numbers):032x}")
         view = ClaimOrderView((self.lane,), worker.idle)
-        chosen = build_claim_order(view, self.rules, counter=worker.claims)
-        request = ClaimRequest(worker.name, token, LEASE, worker.claims, worker.idle, chosen)
+        chosen = build_claim_order(view, self.rules)
+        request = ClaimRequest(worker.name, token, LEASE, worker.claims, worker.idle, chosen, turns=worker.turns)
         begun = time.perf_counter()
         reply = self.broker.claim(self.epoch, request)
         self.claim_seconds += time.perf_counter() - begun
@@ -139,6 +149,7 @@ class Pool:
             number = next(self._numbers)
             heapq.heappush(self._ends, (self.now + takes, number, worker, claimed.session_id, claimed.token))
         worker.idle -= len(reply.sessions)
+        worker.turns = use_turns(worker.turns, (claimed.ready_class for claimed in reply.sessions))
 
 
 def p95(values: Iterable[float]) -> float:

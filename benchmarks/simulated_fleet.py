@@ -59,9 +59,7 @@ class SimulatedFleet:
 
     def start_runs(self) -> None:
         """Fill the slots of every worker from the ready sessions."""
-        order = claim_order.build_claim_order(
-            claim_order.ClaimOrderView((LANE,), SLOTS), claim_order.ClaimOrderRules(), counter=1
-        )
+        order = claim_order.build_claim_order(claim_order.ClaimOrderView((LANE,), SLOTS), claim_order.ClaimOrderRules())
         for worker in self._workers:
             request = ClaimRequest(worker.report.id, ClaimToken(self._env.ids.nonce()), _LIVE_LEASE, 1, SLOTS, order)
             claimed = self._env.broker.claim(self._epoch, request).sessions

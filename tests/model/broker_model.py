@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
 RANK = {"resume": 1, "interactive": 2, "subagent": 3, "background": 4, "suspect": 5}
+RUN_CLASSES = {"interactive", "subagent", "background"}
 
 
 def highest(one: str | None, other: str | None) -> str | None:
@@ -77,8 +78,11 @@ class Model:
         s = self[name]
         if s.place in ("idle", "held") or (s.place, s.cls) == ("ready", "suspect"):
             self[name] = ready(cls)
+        elif s.place == "ready" and {s.cls, cls} <= RUN_CLASSES:
+            self[name] = replace(s, cls=cls)
         elif s.owned:
-            self[name] = replace(s, enqueued_class=highest(s.enqueued_class, cls), reasons=frozenset())
+            waiting = cls if {s.enqueued_class, cls} <= RUN_CLASSES else highest(s.enqueued_class, cls)
+            self[name] = replace(s, enqueued_class=waiting, reasons=frozenset())
         return self[name].place
 
     def hold(self, name: str, reason: str) -> str:

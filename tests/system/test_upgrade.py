@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from collections import Counter
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -26,6 +27,7 @@ from oah.testing.fleet import Fleet
 from tests.compatibility.deployment import INTERFACE, run_cli, short_directory
 from tests.compatibility.versions import COMMITS, PREVIOUS, list_versions
 from tests.support.agents import continuing_agent, real_agents
+from tests.support.checks import broker_audit
 from tests.support.harnesses.laptop import laptop as open_laptop
 from tests.support.harnesses.traffic import under_load
 from tests.support.plugins.warm import warm
@@ -62,6 +64,47 @@ class Releases:
             return warm()(words, lifeline=lifeline, env=env, cwd=cwd)
         old_env = {**env, "PYTHONPATH": str(self._directory), "OAH_WORKER__PRESSURE__LOAD": "0"}
         return spawn_child(words, lifeline=lifeline, env=old_env, cwd=self._directory)
+
+
+@pytest.mark.parametrize("renewed", [["worker-2"], ["api", "controller", "worker-2"]], ids=["old-api", "new-api"])
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_workers_of_two_releases_share_a_backlog(release, renewed, start_fleet, postgres_fresh_url, valkey_server):
+    valkey_server.reset()
+    releases = Releases(release)
+    stores = {"database_url": postgres_fresh_url, "redis_url": valkey_server.url}
+    fleet = start_fleet(slots=1, lease_seconds=30, starter=releases, **stores)
+    client = fleet.client
+    agents = {"a": "exec", "b": "noop", "c": "noop"}
+    for name in agents:
+        client.create_workspace(name)
+
+    def submit(workspace, count):
+        sessions = [client.create_session(agents[workspace], workspace=workspace)["id"] for _ in range(count)]
+        return client.submit_many([{"session_id": each, "input": "true"} for each in sessions])
+
+    def finish(runs):
+        ended = [client.wait(run["id"], timeout=120) for run in runs]
+        assert {(run["status"], run["attempt"]) for run in ended} == {("completed", 1)}
+        return ended
+
+    finish(submit("b", 100))  # The old release leaves its rings at different scores.
+    client.pause("all")
+    runs = [*submit("a", 40), *submit("b", 40)]
+    releases.old = False
+    for name in renewed:
+        fleet.kill(name, signal.SIGTERM, reap=90)
+        fleet.restart(name)
+    fleet.children.wait_ready(within=60)
+    fleet.wait_workers()
+    runs += submit("c", 40)
+    with valkey_server.client() as redis:
+        eventually(lambda: sum(each["state"] == "ready" for each in broker_audit.sessions(redis).values()) == len(runs))
+        ready = [each for key in redis.keys("oah:{0}:ready:default/*") for each in redis.zrange(key, 0, -1)]
+        assert len(ready) == len(set(ready)) == len(runs)
+    client.resume("all")
+    first = sorted(finish(runs), key=lambda run: run["started_at"])[:60]
+    shares = Counter(run["workspace_id"] for run in first)
+    assert len(shares) == len(agents), shares
 
 
 @pytest.mark.parametrize("old", ["api", "worker-1"])

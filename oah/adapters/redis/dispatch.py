@@ -69,7 +69,10 @@ class RedisDispatch:
         self, epoch: EpochId, requests: Sequence[EnqueueRequest], *, fail_fast: bool = False
     ) -> list[PlacementResult]:
         items = [
-            (h.session_id, h.run_id, str(h.lane), h.workspace_id, h.ready_class.value, maybe_ms(h.due_in), h.priority)
+            (
+                *(h.session_id, h.run_id, str(h.lane), h.workspace_id, h.ready_class.value),
+                *(maybe_ms(h.due_in), h.priority, h.is_first),
+            )
             for h in requests
         ]
         return decode_placements(self._run_chunked(epoch, "enqueue", "request", items, fail_fast=fail_fast))
@@ -236,17 +239,22 @@ class RedisDispatch:
         return answer
 
     def _decode_claim_reply(self, request: ClaimRequest, words: list[str]) -> ClaimReply:
-        _, more, next_due, ticked, *rest = words
+        _, more, needed, next_due, ticked, *rest = words
         return ClaimReply(
             sessions=tuple(
                 ClaimedSession(
-                    SessionId(session), ClaimToken(token), parked=parked == "1", ready_class=ReadyClass(name)
+                    SessionId(session),
+                    ClaimToken(token),
+                    parked=parked == "1",
+                    ready_class=ReadyClass(name),
+                    slots=int(slots),
                 )
-                for session, token, parked, name in split_rows(rest, 4)
+                for session, token, parked, name, slots in split_rows(rest, 5)
             ),
             more_left=more == "1",
             next_due_in=maybe_from_ms(next_due),
             tick_age=maybe_from_ms(ticked),
+            slots_needed=int(needed),
         )
 
 
@@ -267,8 +275,11 @@ def _build_claim_call(request: ClaimRequest) -> ScriptCall:
     fixed: list[Value] = [request.worker_id, request.request, as_ms(request.lease), request.counter, request.want]
     avoided = [(str(each.lane), each.workspace_id, each.trial or "", " ".join(each.others)) for each in request.avoided]
     groups: dict[str, Items] = {"pick": order, "avoided": avoided}
-    groups["barred"] = [(name, ready_class.value) for name, ready_class in request.barred]
-    return ScriptCall("claim", [*fixed, request.suspect_place, request.resumes_only], groups)
+    groups["barred"] = [(name, ready_class.value, weight) for name, ready_class, weight in request.barred]
+    groups["turn"] = [(ready_class.value,) for ready_class in request.turns]
+    groups["weight"] = request.weights
+    fixed += [request.suspect_place, request.resumes_only, request.slots, request.lends]
+    return ScriptCall("claim", fixed, groups)
 
 
 def _encode_frees(sessions: Sequence[FreeRequest]) -> Items:

@@ -34,6 +34,8 @@ class EnqueueRequest:
     ready_class: ReadyClass
     due_in: timedelta | None = None
     priority: int = 0
+    is_first: bool = False
+    """Whether the run goes before the session's queued runs, as an interrupt does. The session takes its priority."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +81,10 @@ class HoldRequest:
 
 @record
 class ClaimRequest:
-    """Request to claim up to `want` sessions, searching lanes and classes in `order`."""
+    """Request to claim up to `want` sessions from the lanes and classes in `order`, and from the worker's parked ones.
+
+    The broker chooses each session by class, then by its workspace's turn, then by priority, then by age.
+    """
 
     worker_id: WorkerId
     request: ClaimToken
@@ -95,8 +100,16 @@ class ClaimRequest:
     """Among the worker's parked sessions, claim only those with pending work in class `resume`."""
     avoided: tuple[AvoidedRuns, ...] = ()
     """The ready sessions that the worker leaves to its peers. A claim takes at most one trial of each."""
-    barred: tuple[tuple[WorkspaceId, ReadyClass], ...] = ()
-    """The classes in which a workspace gets no new run, in any lane. A parked session can still resume."""
+    barred: tuple[tuple[WorkspaceId, ReadyClass, int], ...] = ()
+    """The classes in which a workspace gets no new run of a slot weight. A parked session can still resume."""
+    turns: tuple[ReadyClass, ...] = ()
+    """The cycle in which classes take turns, one session each. Other classes go first, in the sequence of `order`."""
+    slots: int | None = None
+    """The idle slots that the sessions must fit into, or None for no limit."""
+    weights: tuple[tuple[str, int], ...] = ()
+    """The profiles whose runs need more than one slot, each with that number."""
+    lends: bool = False
+    """Whether lighter sessions may pass one that does not fit. Otherwise that session ends the claim."""
 
 
 @record
@@ -110,6 +123,7 @@ class ClaimedSession:
     token: ClaimToken
     parked: bool
     ready_class: ReadyClass
+    slots: int = 1
 
 
 @record
@@ -121,6 +135,8 @@ class ClaimReply:
     next_due_in: timedelta | None
     tick_age: timedelta | None
     """Time since the last `tick`, by the broker's clock. After 2 s, a worker's listener runs the tick itself."""
+    slots_needed: int = 0
+    """The slot weight of a session that was next but did not fit, or 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,7 +209,8 @@ class FreeRequest:
     """For READY, the highest waiting class, or `suspect` if the first eligible run is a suspect."""
     until_in: timedelta | None = None
     reasons: tuple[HoldReason, ...] = ()
-    priority: int = 0
+    priority: int | None = None
+    """With `ready_class`, the priority of the first eligible run. None keeps the session's priority."""
 
 
 @record

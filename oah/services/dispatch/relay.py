@@ -23,6 +23,7 @@ def build_enqueue_entry(accepted: AcceptedRun) -> EnqueueRequest:
         accepted.ready_class,
         due_in=accepted.due_in,
         priority=run.priority,
+        is_first=run.position < 1,
     )
 
 

@@ -164,18 +164,13 @@ class SlotScaler:
 
     def _update_size(self, now: float) -> None:
         rules, slots = self._rules, self._slots
-        elastic = rules.min_open_slots < rules.slots
-        if not elastic and not self._shares.mixed:
+        if rules.min_open_slots >= rules.slots:
             return
         short = slots.idle - self._reserve < self._shares.heaviest
-        should_query = (self.may_open and short) or (self._shares.mixed and slots.used)
-        ready, sure = self._count_ready() if should_query else ({}, True)
-        if sure:
-            self._shares.update_demand(ready, now=now)
-        if elastic:
-            resumes, others = self._read_local_demand() if short else ((), ())
-            waiting = sum(count * self._shares.weight(lane.profile) for lane, count in ready.items())
-            self._decide(waiting + self._total_weight(others), self._total_weight(resumes), now, sure=sure)
+        ready, sure = self._count_ready() if self.may_open and short else ({}, True)
+        resumes, others = self._read_local_demand() if short else ((), ())
+        waiting = sum(count * self._shares.weight(lane.profile) for lane, count in ready.items())
+        self._decide(waiting + self._total_weight(others), self._total_weight(resumes), now, sure=sure)
 
     def _read_local_demand(self) -> tuple[Sequence[str], Sequence[str]]:
         """Return the profiles of work tied to this worker: resumable runs, and queued runs of warm agents."""

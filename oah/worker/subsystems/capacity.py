@@ -30,12 +30,7 @@ class Capacity:
         self._context = context
         self._shared = shared
         signals, waiting = shared.signals, shared.waiting
-        self.shares = LaneShares(
-            context.serving.all_lanes,
-            context.slot_weight,
-            slots=context.rules.slots,
-            max_idle_slots=waiting.max_idle_slots,
-        )
+        self.shares = LaneShares(context.serving.all_lanes, context.slot_weight, slots=context.rules.slots)
         self._memory = MemoryForecast(
             clock=context.clock,
             lanes=context.lanes,

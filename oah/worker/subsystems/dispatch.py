@@ -154,6 +154,7 @@ class Dispatch:
             homes=context.homes,
             machine=context.machine,
             preflight=context.preflight,
+            profile=context.profile,
             rules=context.rules,
             store=context.store,
             telemetry=context.telemetry,

@@ -100,10 +100,18 @@ def test_ensure_idle(broker_driver: BrokerDriver) -> None:
     assert broker_driver.ensure().place is Placement.READY
 
 
-def test_ensure_ready_changes_nothing(broker_driver: BrokerDriver) -> None:
-    broker_driver.enqueue_run(cls=BACKGROUND)
-    assert broker_driver.ensure(cls=INTERACTIVE).place is Placement.READY
-    assert broker_driver.view().ready_class is BACKGROUND
+@pytest.mark.parametrize(
+    ("before", "given", "after"),
+    [
+        (BACKGROUND, INTERACTIVE, INTERACTIVE),
+        (INTERACTIVE, BACKGROUND, BACKGROUND),
+        (ReadyClass.RESUME, BACKGROUND, ReadyClass.RESUME),
+    ],
+)
+def test_ensure_ready_follows_the_class_of_the_waiting_runs(broker_driver: BrokerDriver, before, given, after) -> None:
+    broker_driver.ensure(cls=before)
+    assert broker_driver.ensure(cls=given).place is Placement.READY
+    assert broker_driver.view().ready_class is after
 
 
 def test_ensure_ready_repairs_missing_indexes(broker_driver: BrokerDriver) -> None:

@@ -130,7 +130,7 @@ def test_script_reload_retries_only_failed_calls(real_driver: BrokerDriver) -> N
     broker_driver.client.config_resetstat()
     assert len(broker_driver.claim(W2, want=1).sessions) == 1
     stats = broker_driver.client.info("commandstats")
-    assert stats["cmdstat_zpopmin"]["calls"] == 1
+    assert stats["cmdstat_set"]["calls"] == 1  # A claim records its request once.
     assert (stats["cmdstat_evalsha"]["calls"], stats["cmdstat_eval"]["calls"]) == (1, 1)
     assert broker_driver.broker.queue_stats().leased == 4
 

@@ -59,9 +59,12 @@ class BrokerDriver:
         lane: Lane = LANE,
         due: timedelta | None = None,
         priority: int = 0,
+        is_first: bool = False,
     ) -> PlacementResult:
         run = run or f"run-{next(self._numbers)}"
-        enqueue_run = EnqueueRequest(SessionId(session), RunId(run), lane, WorkspaceId(ws), cls, due, priority)
+        enqueue_run = EnqueueRequest(
+            SessionId(session), RunId(run), lane, WorkspaceId(ws), cls, due, priority, is_first
+        )
         return self.broker.enqueue(self.epoch, [enqueue_run])[0]
 
     def ensure(self, session: str = S, *, cls: ReadyClass = INTERACTIVE, ws: str = WS, **more: Any) -> PlacementResult:
@@ -86,10 +89,11 @@ class BrokerDriver:
         resumes_only: bool = False,
         avoided: Any = (),
         barred: Any = (),
+        **more: Any,
     ) -> ClaimReply:
         request = request or self.request()
         claim_request = ClaimRequest(
-            worker, request, lease, counter, want, order, suspect, resumes_only, avoided, barred
+            worker, request, lease, counter, want, order, suspect, resumes_only, avoided, barred, **more
         )
         return self.broker.claim(self.epoch, claim_request)
 

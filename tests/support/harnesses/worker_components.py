@@ -31,9 +31,7 @@ def build(component, context, *args, **given):
             case "waiting":
                 return list if component is RunCommandHandler else build(WaitingRuns, context, args[0])
             case "shares":
-                return build_shares(
-                    context.serving.all_lanes, context.slot_weight, context.rules.slots, given.get("waiting")
-                )
+                return build_shares(context.serving.all_lanes, context.slot_weight, context.rules.slots)
             case "memory":
                 return build(MemoryForecast, context)
             case "balancer":
@@ -55,7 +53,5 @@ def build(component, context, *args, **given):
     return component(*args, **given)
 
 
-def build_shares(lanes, weight, slots, waiting=None):
-    return LaneShares(
-        lanes, weight, slots=slots, max_idle_slots=lambda: slots if waiting is None else waiting.max_idle_slots()
-    )
+def build_shares(lanes, weight, slots):
+    return LaneShares(lanes, weight, slots=slots)

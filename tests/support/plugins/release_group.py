@@ -196,6 +196,9 @@ MOVED = (
     "process/fleet/test_crashes.py::test_crash_before_start_*",
     "process/fleet/test_results.py::test_exec_shows_*",
     "process/fleet/test_results.py::test_exec_reads_*",
+    # The start order keeps its warm sessions, and tests/model has the mixtures of agents and hosts.
+    "process/fleet/test_start_order.py::*_between_agents",
+    "process/fleet/test_start_order.py::*_on_two_hosts",
     # Load tests and traffic counts. Cancels and questions keep their short journeys, and the rolling upgrade stays.
     "process/fleet/test_cancel.py::test_a_cancelled_run_*",
     "process/fleet/test_waiting.py::test_waiting_runs_use_*",

@@ -10,7 +10,7 @@ local function move(s, target, lane, ws, class, until_in_ms, reasons, priority)
   s.lane, s.ws = s.lane or lane, s.ws or ws
   if target == 'held' then return to_held(s, reasons, until_in_ms) end
   if target == 'ready' or s.pending then
-    set_priority(s, priority)
+    if class then set_priority(s, priority) end
     return to_ready(s, highest(class, s.pending) or s.class or 'interactive', s.score)
   end
   return to_idle(s)

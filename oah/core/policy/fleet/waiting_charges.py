@@ -20,10 +20,10 @@ _CHILD_CLASSES = (ReadyClass.RESUME, ReadyClass.SUBAGENT)
 
 @dataclass(frozen=True, slots=True)
 class ClaimLimit:
-    """The most sessions that one claim may take, and the classes in which it must pass over a workspace."""
+    """The most sessions that one claim may take, and each workspace, class and slot weight that it passes over."""
 
     sessions: int
-    barred: tuple[tuple[WorkspaceId, ReadyClass], ...] = ()
+    barred: tuple[tuple[WorkspaceId, ReadyClass, int], ...] = ()
 
 
 def compute_charges(waiting: Mapping[WorkspaceId, int], limit: int) -> dict[WorkspaceId, int]:
@@ -50,7 +50,7 @@ def limit_claim(
     use every idle slot.
     """
     sessions = idle // weight
-    barred: list[tuple[WorkspaceId, ReadyClass]] = []
+    barred: list[tuple[WorkspaceId, ReadyClass, int]] = []
     for workspace_id, charge in charges.items():
         left = idle - charge
         if left >= weight and left > reserve:
@@ -60,5 +60,5 @@ def limit_claim(
         if has_room and workspace_id not in with_parents:
             sessions = min(sessions, left // weight)
         allowed = _CHILD_CLASSES if has_room or workspace_id in with_parents else ()
-        barred += [(workspace_id, each) for each in ReadyClass if each not in allowed]
+        barred += [(workspace_id, each, weight) for each in ReadyClass if each not in allowed]
     return ClaimLimit(sessions, tuple(barred))

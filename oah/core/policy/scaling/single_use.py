@@ -5,23 +5,31 @@ Each worker serves one session. A pool therefore needs a worker for each session
 
 from __future__ import annotations
 
+import zlib
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import timedelta
 
 from oah.core.model.fleet.worker import WorkerUse
+from oah.core.model.ids import WorkerId
 from oah.core.model.runs.run import ReadyClass
-from oah.core.policy.dispatch.claim_order import Order
+from oah.core.policy.dispatch.claim_order import Turns
 from oah.core.policy.scaling import sizing
 
 BEGUN_CLASSES = (ReadyClass.RESUME, ReadyClass.SUBAGENT, ReadyClass.SUSPECT)
 """The classes in which a child run can be queued. They all belong to work that has already begun."""
 
 
-def prefer_begun_work(order: Order) -> Order:
-    """Put child runs before new work, which could otherwise fill each added worker with another waiting parent."""
-    return tuple(sorted(order, key=lambda pick: pick[1] not in BEGUN_CLASSES))
+def prefer_begun_work(turns: Turns, worker_id: WorkerId) -> Turns:
+    """Return the class turns of a single-use worker.
+
+    Child runs get no turns, so they go first. New work could otherwise fill each added worker with another waiting
+    parent. A worker takes only one session, so its ID selects the point of the cycle at which it begins.
+    """
+    new_work = tuple(each for each in turns if each not in BEGUN_CLASSES)
+    first = zlib.crc32(worker_id.encode()) % len(new_work)
+    return new_work[first:] + new_work[:first]
 
 
 def adapt_scaling(

@@ -254,19 +254,6 @@ def test_subagent_reserve_is_not_general_capacity() -> None:
     assert set(harness.sizes(70)) == {3, 2}
 
 
-def test_slot_reservation_survives_broker_outage() -> None:
-    """Otherwise every error would restart a heavy lane's wait."""
-    harness = ElasticHarness(minimum=8)
-    harness.elastic.shares._groups = {1: (OTHER,), 6: (OWN,)}
-    harness.ready = {OWN: 1}
-    harness.use(1)
-    harness.sizes(8)
-    assert harness.elastic.shares.reserved_lanes == (OWN,)
-    harness.broker.answers["queue_stats"] = [Unavailable("away")]
-    harness.sizes(2)
-    assert harness.elastic.shares.reserved_lanes == (OWN,)
-
-
 def test_view_reports_usage_and_recent_resizes() -> None:
     harness = ElasticHarness()
     harness.use(2)

@@ -157,8 +157,8 @@ def test_parent_that_cannot_resume_is_parked_again(harness: LendingHarness) -> N
     assert harness.entry.phase is LeasePhase.WAITING and harness.waiting.child_wait_count == 1
 
 
-def list_classes(request: Any, workspace: str) -> set[ReadyClass]:
-    return {each for _, each in request.order if (workspace, each) not in request.barred}
+def list_classes(request: Any, workspace: str, weight: int = 1) -> set[ReadyClass]:
+    return {each for _, each in request.order if (workspace, each, weight) not in request.barred}
 
 
 def test_only_children_start_beyond_waiting_limit(harness: LendingHarness) -> None:
@@ -202,7 +202,6 @@ class OverLimitHarness:
     """Claimer with three waiting runs and a limit of one, leaving two of four slots. A heavy agent needs four."""
 
     answered, load = 0, 3
-    max_idle_slots = WaitingRuns.max_idle_slots
 
     def __init__(self, *, lent: int) -> None:
         self.child_wait_count = lent
@@ -210,7 +209,7 @@ class OverLimitHarness:
         made = context(ScriptedStore(check=[None]), Scripted(claim=[self._claim]), lanes=(LIGHT, HEAVY))
         made = replace(made, rules=replace(made.rules, slots=4, waiting=1))
         self._rules = made.rules
-        self.shares = build_shares((LIGHT, HEAVY), {"light": 1, "heavy": 4}.__getitem__, 4, self)
+        self.shares = build_shares((LIGHT, HEAVY), {"light": 1, "heavy": 4}.__getitem__, 4)
         slots = SimpleNamespace(idle=4, used=0, size=4, wait_picked_up=lambda timeout: None)
         waiting, table = self, LeaseTable(lease=LEASE, margin=LEASE / 6)
         parts: Any = {"waiting": waiting, "shares": self.shares, "wake": lambda: None}
@@ -232,16 +231,7 @@ def test_heavy_children_start_despite_waiting_limit() -> None:
     crowd.claimer.notify_work()
     while crowd.claimer.pending() is not None:
         crowd.claimer.step()
-    claims = {request.order[0][0]: (list_classes(request, "default"), request.want) for request in crowd.requests}
-    assert claims[HEAVY] == ({ReadyClass.SUBAGENT, ReadyClass.RESUME}, 1)
-    assert claims[LIGHT] == (set(ReadyClass), 2)
-
-
-@pytest.mark.parametrize(("lent", "lanes"), [(0, (LIGHT, HEAVY)), (1, (HEAVY,))])
-def test_reservation_is_ignored_if_lane_cannot_fit(lent: int, lanes: tuple[Lane, ...]) -> None:
-    """Otherwise nothing would start until users answer. Children may use every slot."""
-    crowd = OverLimitHarness(lent=lent)
-    for now in (0.0, 10.0):
-        crowd.shares.update_demand({HEAVY: 1}, now=now)
-    assert crowd.shares.reserved_lanes == (HEAVY,)
-    assert crowd.claimer.lanes() == lanes
+    [request] = crowd.requests
+    assert list_classes(request, "default", weight=4) == {ReadyClass.SUBAGENT, ReadyClass.RESUME}
+    assert list_classes(request, "default", weight=1) == set(ReadyClass)
+    assert (request.want, request.slots) == (1, 4)

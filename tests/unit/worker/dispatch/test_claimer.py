@@ -14,14 +14,16 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.runs.run import ReadyClass
 from oah.core.model.sessions.session import HoldReason, Placement
-from oah.core.policy.dispatch.claim_order import build_class_cycle
+from oah.core.policy.dispatch.claim_order import build_class_cycle, use_turns
+from oah.core.policy.dispatch.heavy_runs import FIRST_WAIT_SECONDS
 from oah.errors import InDoubt, Unavailable
 from oah.ports.broker.protocol import ClaimedSession, ClaimReply, FreeRequest, FreeResult, TargetPlacement
 from oah.ports.store.protocol import AlreadyActive, NothingEligible, RunTransitionResult, SessionHeld
 from oah.worker.capacity.slots import Slots
-from oah.worker.dispatch.claimer import Claimer
+from oah.worker.dispatch.claimer import HEAVY_POLL_SECONDS, Claimer
 from oah.worker.rules import ProfileRules
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
+from tests.support.clock import ManualClock
 from tests.support.harnesses.claimer_harness import CALLED, ClaimerHarness, S, T, U
 from tests.support.harnesses.worker_components import build
 from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, started
@@ -48,7 +50,7 @@ def test_session_with_closing_agent_is_not_started() -> None:
     harness.keeper.evict([S])
     assert harness.agent.closed == 1 and store.called("start") == 0
     harness.settler.step()
-    assert harness.frees() == [FreeRequest(S, T, TargetPlacement.READY, ReadyClass.INTERACTIVE)]
+    assert harness.frees() == [FreeRequest(S, T, TargetPlacement.READY, ReadyClass.INTERACTIVE, priority=0)]
     assert len(harness.table) == 0
 
 
@@ -109,20 +111,18 @@ def test_failed_park_is_retried_before_next_claim() -> None:
     assert harness.agent.closed == 1
 
 
-def test_releases_do_not_skew_class_rotation() -> None:
-    """No class starves when claims and releases alternate."""
+def test_only_claimed_sessions_use_class_turns() -> None:
+    taken = ClaimReply((ClaimedSession(SessionId("new"), U, False, BACKGROUND),), False, None, None)
     harness = ClaimerHarness(
         store=ScriptedStore(start=[[NothingEligible(S)]]),
-        claim=[
-            lambda epoch, of: ClaimReply((ClaimedSession(SessionId("new"), U, False, BACKGROUND),), False, None, None)
-        ],
+        claim=[NOTHING, taken, NOTHING],
         free=[[FreeResult(Placement.IDLE)]],
     )
-    cycle = build_class_cycle(harness.context.claim_rules)
-    for _ in cycle:
+    for _ in range(3):
         harness.claim()
-    firsts = [args[1].order[1][1] for name, args, _ in harness.redis.calls if name == "claim"]
-    assert sorted(firsts) == sorted(cycle)
+    cycle = build_class_cycle(harness.context.claim_rules)
+    turns = [args[1].turns for name, args, _ in harness.redis.calls if name == "claim"]
+    assert turns == [cycle, cycle, use_turns(cycle, [BACKGROUND])]
 
 
 def test_claim_with_new_token_keeps_existing_ownership() -> None:
@@ -155,7 +155,7 @@ def test_unkillable_warm_agent_holds_session() -> None:
 
 @pytest.mark.parametrize("cordoned", [True, False])
 def test_cordoned_worker_hands_off_ready_warm_sessions(*, cordoned: bool) -> None:
-    waiting = SimpleNamespace(session_id=S, ready_class=ReadyClass.INTERACTIVE, holds=())
+    waiting = SimpleNamespace(session_id=S, lane=LIGHT, ready_class=ReadyClass.INTERACTIVE, holds=())
     harness = ClaimerHarness(store=ScriptedStore(get_queued_sessions=[[waiting]]))
     harness.keeper.is_accepting = lambda: not cordoned
     harness.keeper()
@@ -189,19 +189,25 @@ LIGHT, HEAVY = Lane("default", "light"), Lane("default", "heavy")
 NOTHING = ClaimReply((), False, None, timedelta(0))
 
 
-def weighted_claimer(*replies: ClaimReply, slots: int = 8) -> tuple[Claimer, Scripted, Slots]:
+def weighted_claimer(
+    *replies: ClaimReply, slots: int = 8, clock: ManualClock | None = None, **parts: Any
+) -> tuple[Claimer, Scripted, Slots]:
     """Build a claimer with lanes of weight 1 and 6. No claimed session can start."""
     redis = Scripted(
         claim=[*replies, NOTHING], free=[[FreeResult(Placement.READY)]], release=[[FreeResult(Placement.READY)]]
     )
     store = ScriptedStore(start=[[NothingEligible(S)]])
     of = context(
-        store, redis, profile={"light": ProfileRules(), "heavy": ProfileRules(slot_weight=6)}.get, lanes=(LIGHT, HEAVY)
+        store,
+        redis,
+        clock=clock,
+        profile={"light": ProfileRules(), "heavy": ProfileRules(slot_weight=6)}.get,
+        lanes=(LIGHT, HEAVY),
     )
     of = replace(of, rules=replace(of.rules, slots=slots))
     pool = Slots(slots, execute=lambda assignment: None, freed=lambda: None, crashed=lambda error: None)
     table = LeaseTable(lease=of.rules.lease, margin=of.rules.margin)
-    return build(Claimer, of, table, pool, wake=lambda: None), redis, pool
+    return build(Claimer, of, table, pool, wake=lambda: None, **parts), redis, pool
 
 
 def rounds(claimer: Claimer, redis: Scripted) -> list[tuple[set[Lane], int]]:
@@ -216,31 +222,47 @@ def rounds(claimer: Claimer, redis: Scripted) -> list[tuple[set[Lane], int]]:
     return [({lane for lane, _ in each.order}, each.want) for each in claim_requests]
 
 
-def test_claims_rotate_between_weights_and_fit_capacity() -> None:
-    claimer, redis, _ = weighted_claimer()
-    assert sorted(rounds(claimer, redis), key=lambda each: each[1]) == [({HEAVY}, 1), ({LIGHT}, 8)]
-    first = [rounds(claimer, redis)[0][0] for _ in range(4)]
-    assert first.count({HEAVY}) == first.count({LIGHT}) == 2
-
-
-def test_lane_too_heavy_for_free_slots_is_ignored() -> None:
+def test_one_claim_covers_all_slot_weights() -> None:
     claimer, redis, pool = weighted_claimer()
     pool.resize(5)
+    assert rounds(claimer, redis) == [({LIGHT, HEAVY}, 5)]
+    request = redis.calls[-1][1][1]
+    assert (request.slots, request.weights) == (5, (("heavy", 6),))
+
+
+def test_wake_tokens_of_a_lane_that_does_not_fit_are_left_to_others() -> None:
+    claimer, _, pool = weighted_claimer()
+    pool.resize(5)
     assert (claimer.new_run_capacity(), claimer.lanes()) == (5, (LIGHT,))
-    assert all(HEAVY not in lanes for lanes, _ in rounds(claimer, redis))
     pool.resize(0)
     assert (claimer.lanes(), claimer.pending()) == ((), None)
 
 
-def test_freed_slot_triggers_claim_with_mixed_weights() -> None:
-    """The previous claim may have skipped heavy lanes that now fit."""
-    claimer, redis, pool = weighted_claimer()
+def test_lane_that_does_not_fit_restarts_the_listener_only_after_a_backlog() -> None:
+    """Each restart causes a claim, so a restart after every claim would keep an idle worker busy."""
+    caught_up: list[int] = []
+    claimer, _, pool = weighted_claimer(replace(NOTHING, more_left=True), on_caught_up=lambda: caught_up.append(1))
+    pool.resize(5)
+    for _ in range(4):
+        claimer.step()
+    assert caught_up == [1]
+
+
+def test_slots_are_kept_for_a_heavy_run_and_then_lent() -> None:
+    too_heavy = replace(NOTHING, more_left=True, slots_needed=6)
+    clock = ManualClock()
+    claimer, redis, pool = weighted_claimer(too_heavy, too_heavy, replace(NOTHING, slots_needed=6), clock=clock)
     pool.resize(5)
     rounds(claimer, redis)
+    for seconds in (HEAVY_POLL_SECONDS, FIRST_WAIT_SECONDS):
+        assert (claimer.pending(), claimer.lanes()) == (HEAVY_POLL_SECONDS, ())
+        clock.seconds += seconds
+        claimer.step()
+    assert [args[1].lends for name, args, _ in redis.calls if name == "claim"] == [False, False, True]
+    assert (claimer.pending(), claimer.lanes()) == (None, (LIGHT,))
     pool.resize(8)
     claimer.slot_freed(skipping_lanes=False)
     assert claimer.pending() == 0
-    assert any(HEAVY in lanes for lanes, _ in rounds(claimer, redis))
 
 
 def test_backlog_beyond_capacity_is_reported() -> None:

@@ -60,7 +60,9 @@ def test_settle_frees_session_and_drops_local_lease() -> None:
     duty, table = settler(context(store, redis))
     duty.queue_results(finished(F))
     duty.step()
-    assert frees(redis) == [FreeRequest(F.session_id, F.token, TargetPlacement.READY, ReadyClass.BACKGROUND)]
+    assert frees(redis) == [
+        FreeRequest(F.session_id, F.token, TargetPlacement.READY, ReadyClass.BACKGROUND, priority=0)
+    ]
     assert duty.unsettled == 0 and len(table) == 0 and duty.pending() is None
 
 

@@ -8,10 +8,12 @@ from typing import Any
 
 import pytest
 
+from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.fleet.pressure import Pressure
 from oah.worker.dispatch.warm_agent_evictor import MAX_BLOCKED_WINDOWS, WarmAgentEvictor
+from oah.worker.rules import ProfileRules
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
 from tests.support.clock import ManualClock
@@ -25,12 +27,15 @@ WINDOW = 2.0
 class AffinityHarness:
     """Two warm agents, the first of which has a queued run."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, has_process_state: bool = False, capacity: int = 9) -> None:
         self.clock = ManualClock()
-        waits = SimpleNamespace(session_id=CALLED.session_id, ready_class=ReadyClass.INTERACTIVE, holds=())
+        waits = SimpleNamespace(
+            session_id=CALLED.session_id, lane=Lane("default", "shell"), ready_class=ReadyClass.INTERACTIVE, holds=()
+        )
         nothing = SimpleNamespace(session_id=IDLE.session_id, ready_class=None, holds=())
         self.store = ScriptedStore(get_queued_sessions=[[waits, nothing]])
-        self.context = context(self.store, Scripted(), clock=self.clock)
+        rules = ProfileRules(has_process_state=has_process_state)
+        self.context = context(self.store, Scripted(), clock=self.clock, profile=lambda name: rules)
         slots: Any = SimpleNamespace(idle=0)
         settler: Any = Scripted(ended=[None])
         self.slots = slots
@@ -43,7 +48,7 @@ class AffinityHarness:
         )
         self.ended: list[SessionId] = []
         self.keeper.warm_agents = WarmAgents(
-            capacity=9,
+            capacity=capacity,
             idle=timedelta(hours=1),
             clock=self.clock,
             ended=lambda warm, empty: self.ended.append(warm.session_id),
@@ -67,6 +72,27 @@ def harness() -> AffinityHarness:
 def test_full_worker_keeps_session_for_affinity_window(harness: AffinityHarness) -> None:
     assert harness.after(0) == harness.after(WINDOW - 0.1) == []
     assert harness.after(0.2) == [CALLED.session_id]
+
+
+@pytest.mark.parametrize("idle", [0, 1], ids=["full", "capped"])
+def test_shell_keeps_its_process_while_its_run_waits(idle: int) -> None:
+    harness = AffinityHarness(has_process_state=True)
+    harness.slots.idle = idle
+    assert not any(harness.after(WINDOW) for _ in range(2 * MAX_BLOCKED_WINDOWS))
+    assert harness.after(7200) == [IDLE.session_id]
+    harness.keeper.is_accepting = lambda: False
+    assert harness.after(0) == [CALLED.session_id]
+
+
+def test_waiting_shell_does_not_count_against_the_capacity() -> None:
+    assert AffinityHarness(has_process_state=True, capacity=1).after(0) == []
+    assert AffinityHarness(has_process_state=True, capacity=0).after(0) == [IDLE.session_id]
+
+
+def test_memory_shortage_stops_a_waiting_shell_last() -> None:
+    harness = AffinityHarness(has_process_state=True)
+    harness.keeper.scaler = SimpleNamespace(short_of_memory=True, pressure=Pressure())  # type: ignore[assignment]
+    assert (harness.after(0), harness.after(0)) == ([IDLE.session_id], [CALLED.session_id])
 
 
 def test_free_slot_resets_affinity_window(harness: AffinityHarness) -> None:

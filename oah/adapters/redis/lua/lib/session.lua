@@ -1,8 +1,9 @@
 -- Load and save session hashes. All fields are read at once, and only changed fields are written back. `pending` is
 -- the class of the work that was enqueued while the session was leased or parked. Its stored name is `heard`.
+-- `overtaken` counts the warm sessions that were claimed in place of this one.
 
 local FIELDS = {'state', 'lane', 'ws', 'class', 'score', 'worker', 'token', 'request', 'counter', 'heard', 'until', 'reasons',
-  'priority'}
+  'priority', 'overtaken'}
 local ATTRIBUTES = {heard = 'pending'}
 local RANK = {resume = 1, interactive = 2, subagent = 3, background = 4, suspect = 5}
 
@@ -22,7 +23,7 @@ local function build_session(sid, old)
     id = sid, old = old, state = old[1] or nil, lane = old[2] or nil, ws = old[3] or nil, class = old[4] or nil,
     score = old[5] or nil, worker = old[6] or nil, token = old[7] or nil, request = old[8] or nil,
     counter = old[9] or nil, pending = old[10] or nil, ['until'] = old[11] or nil, reasons = old[12] or nil,
-    priority = old[13] or nil,
+    priority = old[13] or nil, overtaken = old[14] or nil,
   }
 end
 

@@ -38,9 +38,9 @@ local function uncap(ws)
   call('SREM', key_capped(), ws)
   for _, field in ipairs(rings) do
     local lane, class = string.match(field, '^(%S+) (%S+)$')
-    if lane and call('EXISTS', key_ready(lane, class, ws)) == 1 then
-      enter_ring(lane, class, ws)
-      wake(lane)
+    if lane then
+      if call('EXISTS', key_ready(lane, class, ws)) == 1 then enter_ring(lane, class, ws) end
+      wake(lane) -- also for a parked session, which is in no ring
     end
   end
 end

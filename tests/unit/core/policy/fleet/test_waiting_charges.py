@@ -40,5 +40,5 @@ def test_largest_user_bears_the_excess(waiting, charges):
 )
 def test_claim_gives_a_workspace_only_its_room(charge, has_parent, weight, reserve, sessions, classes):
     limit = limit_claim({"a": charge}, {"a"} if has_parent else {"b"}, idle=4, weight=weight, reserve=reserve)
-    assert (limit.sessions, ALL - {each for _, each in limit.barred}) == (sessions, classes)
-    assert {workspace for workspace, _ in limit.barred} <= {"a"}
+    assert (limit.sessions, ALL - {each for _, each, _ in limit.barred}) == (sessions, classes)
+    assert {workspace for workspace, _, _ in limit.barred} <= {"a"}

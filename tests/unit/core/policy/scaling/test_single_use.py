@@ -7,6 +7,7 @@ import pytest
 
 from oah.core.model.fleet.worker import WorkerUse
 from oah.core.model.runs.run import ReadyClass
+from oah.core.policy.dispatch.claim_order import ClaimOrderRules, build_class_cycle
 from oah.core.policy.scaling import sizing
 from oah.core.policy.scaling.single_use import adapt_scaling, prefer_begun_work
 
@@ -42,6 +43,8 @@ def test_pool_exceeds_its_maximum_only_for_workers_that_cannot_finish_alone(uses
     assert adapt(uses, **signals)[1].maximum == maximum
 
 
-def test_begun_work_goes_first_in_its_own_order():
-    new, child, resumed = ((0, each) for each in (ReadyClass.INTERACTIVE, ReadyClass.SUBAGENT, ReadyClass.RESUME))
-    assert prefer_begun_work((new, child, resumed)) == (child, resumed, new)
+def test_only_new_work_takes_turns_and_each_class_is_first_on_some_workers():
+    cycle = build_class_cycle(ClaimOrderRules())
+    turns = [prefer_begun_work(cycle, f"pod-{number}.1") for number in range(900)]
+    assert {frozenset(each) for each in turns} == {frozenset({ReadyClass.INTERACTIVE, ReadyClass.BACKGROUND})}
+    assert sum(each[0] is ReadyClass.BACKGROUND for each in turns) == pytest.approx(100, rel=0.25)
