@@ -42,7 +42,8 @@ def read_stored_definitions(
     if repository.name is None:
         return StoredDefinitions(definition={})
     stored = store.list_repositories(workspace_id)
-    names = [name for name in dict.fromkeys(repository.reads) if name != repository.name]
+    grants = repository.reads if repository.name in stored else ()  # Nobody could revoke those of a deleted one.
+    names = [name for name in dict.fromkeys(grants) if name != repository.name]
     return StoredDefinitions(
         definition=stored.get(repository.name, {}),
         reads=[from_stored(GitRepository, stored[name]) for name in names if name in stored],

@@ -143,6 +143,15 @@ def test_breaker_holds_only_the_sessions_that_need_the_repository_until_it_is_cu
     assert [site.result(run)["code"] for run in held] == [None] * 3
 
 
+def test_session_of_a_deleted_repository_cannot_read_a_later_one_with_a_granted_name(site):
+    site.start_worker()
+    site.open_session(repository="shop")
+    for name in ("shop", "lib"):
+        site.client.delete_repository(name)
+    site.client.set_repository("lib", f"ssh://127.0.0.1{site.root / 'absent'}")
+    assert site.run()["code"] is None, "the run did not try to fetch the new repository"
+
+
 def test_worker_that_alone_cannot_reach_the_handbook_leaves_its_runs_to_a_peer(site):
     peer = site.start_worker()
     peer.broker.broken |= {"claim", "wait"}
