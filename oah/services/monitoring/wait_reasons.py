@@ -129,6 +129,7 @@ def _explain_waits(runs: Mapping[RunId, WaitDetails], at: DispatchState) -> dict
             cleared=facts.cleared,
             subagent=facts.subagent,
             home=facts.home,
+            warm_worker=facts.warm_worker,
             new_workers=facts.new_workers,
             holds=facts.holds,
             breaker=facts.breaker,

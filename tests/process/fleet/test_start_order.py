@@ -118,6 +118,8 @@ def test_shell_keeps_its_state_while_other_work_has_the_slot(arena: FleetHarness
     resume_when_queued(arena, runs)
     eventually(lambda: arena.run(runs[2])["status"] == "running", description="other work has the slot")
     eventually(lambda: arena.place(stateless).get("state") == "ready", description="the worker gives up a warm agent")
+    client = arena.fleet.client
+    eventually(lambda: "has the session's agent" in client.run(runs[-1])["wait_reason"]["message"])
     gate.touch()
     ended = arena.wait_done(*runs)
     assert ended[-1]["started_at"] > ended[2]["started_at"]

@@ -136,6 +136,9 @@ def _select_wait_state() -> Any:
     over_budget_until = select(budgets.c.exhausted_until).where(
         budgets.c.workspace_id == runs.c.workspace_id, budgets.c.exhausted_until > now()
     )
+    warm_worker = select(session_owners.c.worker_id).where(
+        session_owners.c.session_id == runs.c.session_id, session_owners.c.parked
+    )
     last_decision = (
         select(scale_decisions.c.detail)
         .where(scale_decisions.c.pool == sessions.c.pool)
@@ -172,6 +175,7 @@ def _select_wait_state() -> Any:
             sessions.c.agent,
             sessions.c.holds,
             sessions.c.home,
+            warm_worker.correlate(runs).scalar_subquery().label("warm_worker"),
             workspaces.c.max_active_runs,
             over_budget_until.correlate(runs).label("over_budget_until"),
             ahead.label("ahead"),
@@ -216,6 +220,7 @@ def _wait_state_from_row(
     max_active, lane = row.max_active_runs, Lane(row.pool, row.agent)
     of_workspace = () if max_active is None else (CapUsage(active.get(row.workspace_id, 0), max_active),)
     return WaitDetails(
+        warm_worker=row.warm_worker,
         home=session_home_from_dict(decode_object(row.home)),
         new_workers=pod_start.read_detail(decode_description(row.scaling or {})),
         lane=lane,

@@ -210,6 +210,7 @@ def _select_queue_heads() -> Any:
         sessions.c.pool,
         sessions.c.agent,
         sessions.c.workspace_id,
+        sessions.c.queued_count,
         first(runs.c.id).label("first_run"),
         first(age_us(runs.c.queued_at)).label("age"),
         first(runs.c.dispatched_epoch).label("epoch"),
@@ -234,6 +235,7 @@ def _queued_session_from_row(
         oldest_age=timedelta(microseconds=max(0, row.age or 0)),
         wrong_epoch=enqueued_epoch is not None and enqueued_epoch != epoch,
         priority=queue_state.priority,
+        queued_count=row.queued_count,
     )
 
 

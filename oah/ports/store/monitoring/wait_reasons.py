@@ -38,6 +38,8 @@ class WaitDetails:
     over_budget_until: datetime | None = None
     subagent: bool = False
     home: SessionHome | None = None
+    warm_worker: WorkerId | None = None
+    """The worker that has the session's warm agent. No other can claim the session."""
     new_workers: NewWorkers | None = None
     breaker: Breaker | None = None
     worker_breakers: tuple[Breaker, ...] = ()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any
@@ -11,7 +12,9 @@ import pytest
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.run import ReadyClass
+from oah.core.model.sessions.session import HoldReason
 from oah.core.policy.fleet.pressure import Pressure
+from oah.ports.store.protocol import QueuedSession
 from oah.worker.dispatch.warm_agent_evictor import MAX_BLOCKED_WINDOWS, WarmAgentEvictor
 from oah.worker.rules import ProfileRules
 from oah.worker.state.lease_table import LeaseTable
@@ -22,17 +25,28 @@ from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, WarmAgen
 
 CALLED, IDLE = fence(1), fence(2)
 WINDOW = 2.0
+QUEUED = QueuedSession(
+    session_id=CALLED.session_id,
+    lane=Lane("default", "shell"),
+    workspace_id="default",
+    ready_class=ReadyClass.INTERACTIVE,
+    first_run_id=None,
+    holds=(),
+    until_in=None,
+    owner=None,
+    oldest_age=timedelta(0),
+    wrong_epoch=False,
+    queued_count=1,
+)
 
 
 class AffinityHarness:
     """Two warm agents, the first of which has a queued run."""
 
-    def __init__(self, *, has_process_state: bool = False, capacity: int = 9) -> None:
+    def __init__(self, *, has_process_state: bool = False, capacity: int = 9, **queue: Any) -> None:
         self.clock = ManualClock()
-        waits = SimpleNamespace(
-            session_id=CALLED.session_id, lane=Lane("default", "shell"), ready_class=ReadyClass.INTERACTIVE, holds=()
-        )
-        nothing = SimpleNamespace(session_id=IDLE.session_id, ready_class=None, holds=())
+        waits = replace(QUEUED, **queue)
+        nothing = replace(QUEUED, session_id=IDLE.session_id, ready_class=None, queued_count=0)
         self.store = ScriptedStore(get_queued_sessions=[[waits, nothing]])
         rules = ProfileRules(has_process_state=has_process_state)
         self.context = context(self.store, Scripted(), clock=self.clock, profile=lambda name: rules)
@@ -87,6 +101,12 @@ def test_shell_keeps_its_process_while_its_run_waits(idle: int) -> None:
 def test_waiting_shell_does_not_count_against_the_capacity() -> None:
     assert AffinityHarness(has_process_state=True, capacity=1).after(0) == []
     assert AffinityHarness(has_process_state=True, capacity=0).after(0) == [IDLE.session_id]
+
+
+@pytest.mark.parametrize("queue", [{"holds": (HoldReason.PAUSED,)}, {"ready_class": None}], ids=["paused", "delayed"])
+def test_shell_keeps_its_process_for_a_run_that_cannot_start_yet(queue) -> None:
+    assert AffinityHarness(has_process_state=True, **queue).after(7200) == [IDLE.session_id]
+    assert AffinityHarness(**queue).after(7200) == [CALLED.session_id, IDLE.session_id]
 
 
 def test_memory_shortage_stops_a_waiting_shell_last() -> None:

@@ -277,3 +277,9 @@ def test_withdrawals_count_only_the_live_workers_of_the_pool() -> None:
 def test_message_has_the_facts_of_the_wait(change, facts) -> None:
     message = find_wait_reason(replace(FREE, **change)).message
     assert [fact for fact in facts if fact not in message] == []
+
+
+@pytest.mark.parametrize(("warm_worker", "code"), [("w.1", WaitCode.NO_FREE_SLOT), ("w.2", WaitCode.DISPATCHING)])
+def test_warm_session_waits_for_its_own_worker(warm_worker, code):
+    reason = find_wait_reason(replace(FREE, workers=(BUSY, worker(id="w.2")), warm_worker=warm_worker))
+    assert (reason.code, "on w.1" in reason.message) == (code, code is WaitCode.NO_FREE_SLOT)
