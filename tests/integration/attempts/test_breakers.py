@@ -307,7 +307,14 @@ def test_worker_that_alone_fails_a_workspace_leaves_it_to_a_peer_and_is_named(si
 
     peer.broker.broken |= {"claim", "wait"}
     waiting = queue(site, 3)
-    [problem] = eventually(lambda: start_trial(site) or find_problems(site.client), every=0.5)
+
+    def is_blamed():
+        """Until a trial fails, a peer whose last report shows no free slot gives the problem `long_waits`."""
+        start_trial(site)
+        return "broken_worker" in [each["kind"] for each in find_problems(site.client)]
+
+    eventually(is_blamed, every=0.5)
+    [problem] = find_problems(site.client)
     assert (problem["kind"], problem["culprit"], problem["cause"]) == ("broken_worker", worker.context.name, code)
 
     program.default = []
