@@ -19,9 +19,15 @@ local function next_turn(queue)
     local lead = lead_of(field, ws)
     if not turn.ws or lead < turn.lead then turn.ws, turn.lead = ws, lead end
   end
+  local is_open = {} -- by group, because many parked sessions share a lane and a workspace
   for n = #queue.parked, 1, -1 do
     local s = queue.parked[n]
-    if s.state == 'parked' and may_start(s, queue.class) then consider(s.lane, s.ws) else table.remove(queue.parked, n) end
+    local is_waiting = s.state == 'parked'
+    if is_waiting and is_open[s.group] == nil then
+      is_open[s.group] = may_start(s, queue.class)
+      if is_open[s.group] then consider(s.lane, s.ws) end
+    end
+    if not (is_waiting and is_open[s.group]) then table.remove(queue.parked, n) end
   end
   for n = #queue.lanes, 1, -1 do
     local ws = first_in_ring(queue.lanes[n], queue.class)
