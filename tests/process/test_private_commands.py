@@ -51,6 +51,7 @@ ARGUMENTS = {
     "schedule update": "sample --cron @daily",
     "session create": "--agent shell",
     "session erase": "--session-key absent --yes",
+    "session resume": "{session_id}",
     "session update": "{session_id} --withdraw-approvals",
     "top": "--once",
     "webhook update": "sample --off",

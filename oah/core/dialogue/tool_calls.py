@@ -55,7 +55,7 @@ def find_commands(tool_input: object) -> tuple[str, ...]:
 
 
 def unwrap_shell(command: str) -> str:
-    """Return the script that Codex passes to a system shell. Any other program stays visible."""
+    """Return the script that a command passes to a system shell. Any other program stays visible."""
     with suppress(ValueError):
         match shlex.split(command):
             case [shell, "-lc" | "-c", script] if re.fullmatch(r"((/usr(/local)?)?/bin/)?(ba|da|z)?sh", shell):

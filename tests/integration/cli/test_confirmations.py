@@ -134,6 +134,7 @@ ELSEWHERE = {
     "messaging/mailboxes.py:delete": "It deletes all or nothing, and has its own test here.",
     "work/named_changes.py:start": "It sends the names of the repositories that it has shown.",
     "work/named_changes.py:close": "It sends the names of the repositories that it has shown.",
+    "work/sessions.py:_resume_without_files": "It resumes the sessions that it has listed, one by one.",
     "work/run_undo.py:undo": "It reverts the patch that it has listed.",
     "admin/apply.py:apply": "It deletes the repositories that it has named, one by one.",
     "admin/blobs.py:_confirm_deletion": "It deletes the prefixes that it has surveyed.",

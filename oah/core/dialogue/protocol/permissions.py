@@ -96,7 +96,7 @@ def list_edits(call: Json) -> tuple[dict[str, str], ...]:
 
 
 def _without_login_shell(call: Json) -> Json:
-    """Return the call with the script itself. Codex's adapter leaves a script of several lines in `/bin/bash -lc`."""
+    """Return the call with the script itself. An adapter may leave a script of several lines in `/bin/bash -lc`."""
     command = get_text(call, "rawInput", "command")
     if not (command.startswith("/") and command.split()[1:2] == ["-lc"]):
         return call
