@@ -15,7 +15,7 @@ from oah.core.model.runs.run import ReadyClass
 from oah.core.model.sessions.session import HoldReason
 from oah.core.policy.fleet.pressure import Pressure
 from oah.ports.store.protocol import QueuedSession
-from oah.worker.dispatch.warm_agent_evictor import MAX_BLOCKED_WINDOWS, WarmAgentEvictor
+from oah.worker.dispatch.warm_agent_evictor import MAX_BLOCKED_WINDOWS, MAX_HELD_SHELLS, WarmAgentEvictor
 from oah.worker.rules import ProfileRules
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
@@ -43,11 +43,11 @@ QUEUED = QueuedSession(
 class AffinityHarness:
     """Two warm agents, the first of which has a queued run."""
 
-    def __init__(self, *, has_process_state: bool = False, capacity: int = 9, **queue: Any) -> None:
+    def __init__(self, *, has_process_state: bool = False, capacity: int = 9, others=(), **queue: Any) -> None:
         self.clock = ManualClock()
         waits = replace(QUEUED, **queue)
         nothing = replace(QUEUED, session_id=IDLE.session_id, ready_class=None, queued_count=0)
-        self.store = ScriptedStore(get_queued_sessions=[[waits, nothing]])
+        self.store = ScriptedStore(get_queued_sessions=[[waits, nothing, *others]])
         rules = ProfileRules(has_process_state=has_process_state)
         self.context = context(self.store, Scripted(), clock=self.clock, profile=lambda name: rules)
         slots: Any = SimpleNamespace(idle=0)
@@ -69,6 +69,8 @@ class AffinityHarness:
         )
         for each in (CALLED, IDLE):
             self.keeper.warm_agents.put(each.session_id, each.token, WarmAgent())  # type: ignore[arg-type]
+        for each in others:
+            self.keeper.warm_agents.put(each.session_id, CALLED.token, WarmAgent())
 
     def after(self, seconds: float) -> list[SessionId]:
         """Advance the clock, run one pass and return the sessions handed off."""
@@ -107,6 +109,12 @@ def test_waiting_shell_does_not_count_against_the_capacity() -> None:
 def test_shell_keeps_its_process_for_a_run_that_cannot_start_yet(queue) -> None:
     assert AffinityHarness(has_process_state=True, **queue).after(7200) == [IDLE.session_id]
     assert AffinityHarness(**queue).after(7200) == [CALLED.session_id, IDLE.session_id]
+
+
+def test_least_recently_used_of_too_many_held_shells_is_stopped() -> None:
+    held = [replace(QUEUED, session_id=f"held-{number}", ready_class=None) for number in range(MAX_HELD_SHELLS + 1)]
+    harness = AffinityHarness(has_process_state=True, others=held)
+    assert harness.after(7200) == [IDLE.session_id, "held-0"]
 
 
 def test_memory_shortage_stops_a_waiting_shell_last() -> None:
