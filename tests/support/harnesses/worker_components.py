@@ -1,7 +1,12 @@
 """Build one worker component for a unit test, with inert stand-ins for the collaborators that the test omits."""
 
 import inspect
+from dataclasses import replace
+from datetime import timedelta
 
+from oah.core.model.dispatch.lane import Lane
+from oah.core.model.runs.run import ReadyClass
+from oah.ports.store.protocol import QueuedSession
 from oah.services.dispatch.claim import ClaimSessions
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
@@ -55,3 +60,21 @@ def build(component, context, *args, **given):
 
 def build_shares(lanes, weight, slots):
     return LaneShares(lanes, weight, slots=slots)
+
+
+def queued_session(session_id, **fields):
+    """Return the queue state of a session with one eligible run, unless `fields` change that."""
+    ready = QueuedSession(
+        session_id=session_id,
+        lane=Lane("default", "shell"),
+        workspace_id="default",
+        ready_class=ReadyClass.INTERACTIVE,
+        first_run_id=None,
+        holds=(),
+        until_in=None,
+        owner=None,
+        oldest_age=timedelta(0),
+        wrong_epoch=False,
+        queued_count=1,
+    )
+    return replace(ready, **fields)

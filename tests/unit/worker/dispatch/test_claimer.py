@@ -25,7 +25,7 @@ from oah.worker.rules import ProfileRules
 from oah.worker.state.lease_table import LeasePhase, LeaseTable
 from tests.support.clock import ManualClock
 from tests.support.harnesses.claimer_harness import CALLED, ClaimerHarness, S, T, U
-from tests.support.harnesses.worker_components import build
+from tests.support.harnesses.worker_components import build, queued_session
 from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, started
 
 NEW = ClaimReply((ClaimedSession(S, U, False, ReadyClass.INTERACTIVE),), False, None, timedelta(0))
@@ -155,7 +155,7 @@ def test_unkillable_warm_agent_holds_session() -> None:
 
 @pytest.mark.parametrize("cordoned", [True, False])
 def test_cordoned_worker_hands_off_ready_warm_sessions(*, cordoned: bool) -> None:
-    waiting = SimpleNamespace(session_id=S, lane=LIGHT, ready_class=ReadyClass.INTERACTIVE, holds=())
+    waiting = queued_session(S, lane=LIGHT)
     harness = ClaimerHarness(store=ScriptedStore(get_queued_sessions=[[waiting]]))
     harness.keeper.is_accepting = lambda: not cordoned
     harness.keeper()
@@ -165,7 +165,7 @@ def test_cordoned_worker_hands_off_ready_warm_sessions(*, cordoned: bool) -> Non
 
 
 def test_agent_stays_warm_during_backoff() -> None:
-    held = SimpleNamespace(session_id=S, ready_class=ReadyClass.INTERACTIVE, holds=(HoldReason.BACKOFF,))
+    held = queued_session(S, holds=(HoldReason.BACKOFF,))
     harness = ClaimerHarness(store=ScriptedStore(get_queued_sessions=[[held]]))
     harness.keeper.is_accepting = lambda: False
     harness.keeper()

@@ -2,42 +2,25 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from oah.core.model.dispatch.lane import Lane
 from oah.core.model.ids import SessionId
-from oah.core.model.runs.run import ReadyClass
 from oah.core.model.sessions.session import HoldReason
 from oah.core.policy.fleet.pressure import Pressure
-from oah.ports.store.protocol import QueuedSession
 from oah.worker.dispatch.warm_agent_evictor import MAX_BLOCKED_WINDOWS, MAX_HELD_SHELLS, WarmAgentEvictor
 from oah.worker.rules import ProfileRules
 from oah.worker.state.lease_table import LeaseTable
 from oah.worker.state.warm_agents import WarmAgents
 from tests.support.clock import ManualClock
-from tests.support.harnesses.worker_components import build
+from tests.support.harnesses.worker_components import build, queued_session
 from tests.support.mocks.worker_doubles import Scripted, ScriptedStore, WarmAgent, context, fence
 
 CALLED, IDLE = fence(1), fence(2)
 WINDOW = 2.0
-QUEUED = QueuedSession(
-    session_id=CALLED.session_id,
-    lane=Lane("default", "shell"),
-    workspace_id="default",
-    ready_class=ReadyClass.INTERACTIVE,
-    first_run_id=None,
-    holds=(),
-    until_in=None,
-    owner=None,
-    oldest_age=timedelta(0),
-    wrong_epoch=False,
-    queued_count=1,
-)
 
 
 class AffinityHarness:
@@ -45,8 +28,8 @@ class AffinityHarness:
 
     def __init__(self, *, has_process_state: bool = False, capacity: int = 9, others=(), **queue: Any) -> None:
         self.clock = ManualClock()
-        waits = replace(QUEUED, **queue)
-        nothing = replace(QUEUED, session_id=IDLE.session_id, ready_class=None, queued_count=0)
+        waits = queued_session(CALLED.session_id, **queue)
+        nothing = queued_session(IDLE.session_id, ready_class=None, queued_count=0)
         self.store = ScriptedStore(get_queued_sessions=[[waits, nothing, *others]])
         rules = ProfileRules(has_process_state=has_process_state)
         self.context = context(self.store, Scripted(), clock=self.clock, profile=lambda name: rules)
@@ -112,7 +95,7 @@ def test_shell_keeps_its_process_for_a_run_that_cannot_start_yet(queue) -> None:
 
 
 def test_least_recently_used_of_too_many_held_shells_is_stopped() -> None:
-    held = [replace(QUEUED, session_id=f"held-{number}", ready_class=None) for number in range(MAX_HELD_SHELLS + 1)]
+    held = [queued_session(f"held-{number}", ready_class=None) for number in range(MAX_HELD_SHELLS + 1)]
     harness = AffinityHarness(has_process_state=True, others=held)
     assert harness.after(7200) == [IDLE.session_id, "held-0"]
 
