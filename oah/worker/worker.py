@@ -128,6 +128,7 @@ class Worker(ThreadComponent):
         self._enter(WorkerState.STOPPING)
         self.control.shutdown((dispatch.listener, *self._loops, *reversed(dispatch.threads), dispatch.notifier))
         self.execution.close()
+        self.capacity.slots.resize(0)  # The idle threads would keep the whole worker in memory.
 
     def _enter(self, phase: WorkerState) -> None:
         self.shared.lifecycle.phase = phase
