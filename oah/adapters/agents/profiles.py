@@ -19,7 +19,8 @@ from oah.adapters.agents.profile_inheritance import (
     read_builtin_profile,
 )
 from oah.adapters.agents.terminal.matching import compile_re2
-from oah.core.dialogue.config.profile import Profile, derive_headless_profile, profile_from_table
+from oah.core.dialogue.config.profile import Kind, Profile, derive_headless_profile, profile_from_table
+from oah.core.dialogue.config.screen_profile import parse_screen_profile
 from oah.core.parsing.names import normalize_name
 from oah.core.parsing.text import decode_text
 from oah.core.parsing.toml_file import read_toml
@@ -88,6 +89,8 @@ def read_profile(path: Path) -> Profile:
         # A worker compiles the rules of all profiles when it starts, and an error at that point would stop it.
         parse_answer_rules(profile.answers, compile_re2, source=profile.name)
         compile_signal_rules(profile)
+        if profile.kind in (Kind.SCREEN, Kind.HEADLESS):
+            parse_screen_profile(profile.tables, compile_re2, source=source)
     except (InvalidRequest, OSError, ValueError, TypeError, OverflowError, RecursionError) as error:
         prefix = f"profile {source}: "
         message = prefix + str(error).removeprefix(prefix)

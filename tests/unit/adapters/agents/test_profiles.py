@@ -34,6 +34,13 @@ def test_invalid_file_disables_only_the_agent_that_it_defines(tmp_path: Path, re
     assert "strict.toml" in catalogue.warnings[0]
 
 
+@pytest.mark.parametrize("kind", ["screen", "headless"])
+@pytest.mark.parametrize(("table", "cause"), [("", "screen.composer.start"), ('screen.composer.start = "("', "(")])
+def test_mistake_in_a_screen_table_is_found_before_a_run(tmp_path: Path, kind: str, table: str, cause: str) -> None:
+    (tmp_path / "mine.toml").write_text(f'kind = "{kind}"\nargv = ["sh"]\n{table}')
+    assert cause in read_catalogue(tmp_path).invalid["mine"]
+
+
 @pytest.mark.parametrize(("stem", "warnings"), [("myshell", 1), ("shell", 0)])
 def test_copy_that_keeps_the_original_name_produces_a_warning(tmp_path: Path, stem: str, warnings: int) -> None:
     (tmp_path / f"{stem}.toml").write_text('name = "shell"\nkind = "noop"')
