@@ -36,14 +36,18 @@ def laptop():
         found.oah("down")
 
 
+def log_in(laptop, team):
+    login = [Path(sys.executable).with_name("oah"), "login", team.url]
+    subprocess.run(login, input=team.key, cwd=laptop.repository, env=laptop.env, text=True, check=True)
+
+
 def list_sessions(laptop, *options):
     return [each["id"] for each in json.loads(laptop.oah(*options, "session", "list", "--json"))["items"]]
 
 
 def test_login_does_not_hide_the_projects_sessions(laptop, team):
     local = json.loads(laptop.exec("--agent", "shell", "--worktree", ".", "--json", "echo one > new").stdout)
-    login = [Path(sys.executable).with_name("oah"), "login", team.url]
-    subprocess.run(login, input=team.key, cwd=laptop.repository, env=laptop.env, text=True, check=True)
+    log_in(laptop, team)
     sent = laptop.exec("--agent", "shell", "--no-cwd", "--json", "true")
     remote = json.loads(sent.stdout)
     assert f"using the server {team.url}" in sent.stderr
@@ -61,11 +65,12 @@ def test_login_does_not_hide_the_projects_sessions(laptop, team):
     assert OWN in laptop.run("session", "apply").stderr
     laptop.oah("session", "discard")
     assert OWN in laptop.exec("--agent", "shell", "grep -q two new").stderr
-    verify_secrets(laptop, team)
 
 
-def verify_secrets(laptop, team):
-    """A secret reaches only the server that its command names, and each hint names the server that failed."""
+def test_secret_reaches_only_the_server_that_its_command_names(laptop, team):
+    """Each hint names the server that failed."""
+    laptop.exec("--agent", "shell", "true")
+    log_in(laptop, team)
 
     def run(command, value=""):
         argv = [Path(sys.executable).with_name("oah"), *shlex.split(command)[1:]]
@@ -90,7 +95,6 @@ def verify_secrets(laptop, team):
 
 def test_down_suggests_commands_that_find_the_projects_unfinished_runs(laptop, team):
     laptop.exec("--agent", "shell", "--detach", "sleep 500")
-    login = [Path(sys.executable).with_name("oah"), "login", team.url]
-    subprocess.run(login, input=team.key, cwd=laptop.repository, env=laptop.env, text=True, check=True)
+    log_in(laptop, team)
     advice = laptop.run("down").stderr
     assert "oah --local run list" in advice and team.url not in advice
