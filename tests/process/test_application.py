@@ -30,7 +30,7 @@ RULES = [{"action": "ask", "name": "risky", "matches": "risky"}, {"action": "den
 
 @pytest.fixture(scope="module")
 def fleet():
-    with short_directory() as directory:
+    with short_directory("/var/tmp") as directory:  # Without namespaces, data in /tmp gives each run a warning.
         install_stand_in(directory, AGENT)
         options = {"lease_seconds": 30, "recovery": "requeue_all", "ready_within": 120}
         with Fleet(directory, workers=1, starter=warm(), **options) as started:
