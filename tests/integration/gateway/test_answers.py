@@ -65,6 +65,7 @@ def test_deliveries_take_jetstreams_calls(gateways):
             first = await receive()
             await first.in_progress()
             await first.ack()
+            await client.flush()  # This PING overtakes the acknowledgement, which nats-py has only buffered.
             await client.flush()
             assert list_stored(gateway, box) == [2, 3, 4]
             assert json.loads((await (await receive()).ack_sync(PATIENCE)).data) == {"applied": True}
