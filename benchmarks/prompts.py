@@ -1,7 +1,8 @@
 """Measure the README's prompts as a user types them, beside the previous release and `claude -p`.
 
-The CPU time and the memory are those of all processes, including the server and the agent. Reading a worker's memory
-needs root. `BENCH_PREVIOUS` may name a checkout of the previous release that has its own `.venv`.
+The CPU time and the memory are those of all processes, including the server and the agent. Only root can read a
+worker's memory, so other users get only the times. `BENCH_PREVIOUS` may name a checkout of the previous release
+that has its own `.venv`.
 """
 
 from __future__ import annotations
@@ -81,7 +82,9 @@ def read_cpu() -> float:
 
 
 def read_megabytes() -> float:
-    """Return the proportional set size of all descendants."""
+    """Return the proportional set size of all descendants, or 0 without root."""
+    if os.geteuid() != 0:
+        return 0
     total = 0
     for process in psutil.Process().children(recursive=True):
         with suppress(psutil.NoSuchProcess):
@@ -214,12 +217,14 @@ def _build_report(current: Sequence[Sample], previous: Sequence[Sample], alone: 
         for kind, cost, earlier in zip(KINDS, own, before, strict=True)
         for name, new, old in zip(("elapsed s", "CPU s"), cost, earlier, strict=True)
     ]
-    compared.append(["Server with one agent, MB", memory, memory_before, _ratio(memory, memory_before)])
-    preloader = statistics.median(sample.preloader_megabytes for sample in current)
-    sizes = (
-        f"The server, one idle agent and the preloader take {memory:.0f} MB (PSS). "
-        f"The preloader alone takes {preloader:.0f} MB."
-    )
+    sizes = "Measuring the memory needs root."
+    if memory:
+        compared.append(["Server with one agent, MB", memory, memory_before, _ratio(memory, memory_before)])
+        preloader = statistics.median(sample.preloader_megabytes for sample in current)
+        sizes = (
+            f"The server, one idle agent and the preloader take {memory:.0f} MB (PSS). "
+            f"The preloader alone takes {preloader:.0f} MB."
+        )
     return Report(
         f"{table(header, rows)}\n\n{sizes}\n\n{machine}",
         comparison=table(["Measure", "OAH", f"OAH {PREVIOUS}", "Ratio"], compared),
