@@ -81,12 +81,12 @@ PROGRAMS: Mapping[str, Program] = {
     ),
     "codex": Program(package="@openai/codex@0.182.0", oldest="0.171.0", binary="codex", shell="exec_command"),
     "gemini": Program(package="@google/gemini-cli@0.72.0", oldest="0.61.0", binary="gemini", shell="run_shell_command"),
-    "opencode": Program(package="opencode-ai@1.19.5", oldest="1.18.33", binary="opencode", shell="bash"),
+    "opencode": Program(package="opencode-ai@1.19.6", oldest="1.18.33", binary="opencode", shell="bash"),
     "qwen": Program(package="@qwen-code/qwen-code@0.24.4", oldest="0.15.10", binary="qwen", shell="run_shell_command"),
     "pi": Program(package="@mariozechner/pi-coding-agent@0.73.1", binary="pi", shell="bash"),
     "copilot": Program(package="@github/copilot@1.0.102", binary="copilot", shell="bash"),
     "aider": Program(package="aider-chat==0.86.2", binary="aider", pip=True, python="3.12"),
-    "llm": Program(package="llm==0.36", binary="llm", pip=True),
+    "llm": Program(package="llm==0.38", binary="llm", pip=True),
 }
 
 ACP_ADAPTERS: Mapping[str, Program] = {
