@@ -48,7 +48,7 @@ def test_parsing_is_independent_of_chunk_boundaries(data: bytes, at: list[int]) 
 
 
 _WHITELIST = re.compile(
-    r"\x1b(?:[DEMH78c]|\[[0-9;]*[@ABCDEFGLMPXadegHfrJKm]|\[\?[0-9;]*[hl]|\[4[hl])|[\x07-\x0d]|[^\x00-\x1f\x7f-\x9f]"
+    r"\x1b(?:[DEMH78c]|\[[0-9;]*[@ABCDEFGLMPSTXZabdegHfrJKm]|\[\?[0-9;]*[hl]|\[4[hl])|[\x07-\x0d]|[^\x00-\x1f\x7f-\x9f]"
 )
 
 
