@@ -136,6 +136,26 @@ def test_folder_and_marks_choose_the_suite(tmp_path, folder, marks, is_in_main):
     assert status == (pytest.ExitCode.OK if is_in_main else pytest.ExitCode.NO_TESTS_COLLECTED)
 
 
+@pytest.mark.parametrize(
+    ("name", "marks", "selection", "cases"),
+    [
+        ("test_folds", ["expensive"], "slow and not release", [0, 7]),
+        ("test_folds", ["expensive"], "release", [1, 2, 3, 4, 5, 6, 8]),
+        ("test_folds", ["expensive", "journey"], "not slow", range(9)),
+        ("test_sample", ["expensive"], "slow and not release", range(9)),
+    ],
+)
+def test_slow_suite_keeps_a_sample_of_each_test_in_a_long_table(tmp_path, name, marks, selection, cases):
+    path = tmp_path / f"tests/integration/attempts/{name}.py"
+    path.parent.mkdir(parents=True)
+    marks = ", ".join(f"pytest.mark.{each}" for each in [*marks, "parametrize('case', range(9))"])
+    path.write_text(f"import pytest\npytestmark = [{marks}]\ndef test_a(case): ...\ndef test_b(case): ...")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.plugins.suites", "--co", "-q", "-m", selection]
+    env = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    output = subprocess.check_output(command, cwd=tmp_path, env=env, text=True)
+    assert re.findall(r"::(.*)", output) == [f"test_{test}[{case}]" for test in "ab" for case in cases]
+
+
 def test_tests_are_compiled_after_the_installation_and_only_before_the_main_suite(ci):
     output = ci()[0].stdout
     assert output.index("made setup") < output.index("made bytecode") < output.index("made test\n")

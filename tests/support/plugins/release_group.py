@@ -304,7 +304,6 @@ SLOW_VARIANTS = (
     # GitHub and GitLab stay, and test_reviews.py keeps reviews on Gitea.
     "integration/watches/test_automatic_reviews.py::*-gitea]",
     # The first seeds stay.
-    "model/test_apply_machine.py::test_apply_gives_*Machine-1]",
     "model/test_pull_request_life.py::test_rules_hold_after_each_step[1]",
     "model/test_shared_bases.py::test_every_live_snapshot_*[1-*",
     "model/test_shared_bases.py::test_every_live_snapshot_*[2-*",
@@ -314,8 +313,6 @@ SLOW_VARIANTS = (
     *(f"integration/attempts/test_run_settings.py::test_every_attempt_*[{seed}-2]" for seed in range(2, 7)),
     # The same count stays for 20,000 runs.
     "integration/maintenance/test_conversation_reads.py::*-1000000]",
-    # The changes of the index stay, and the tests of `apply` keep the shapes.
-    "integration/attempts/test_reviewed_diff.py::test_sessions_diff_*[shape-*",
     # The same machine stays on Valkey, and fakeredis keeps the broker's contract.
     "model/test_broker_machine.py::test_on_fakeredis",
     # Another case of the same test stays.
@@ -324,17 +321,44 @@ SLOW_VARIANTS = (
     "integration/attempts/test_damaged_bases.py::test_setup_runs_again_*[chosen1]",
     "integration/attempts/test_single_use.py::test_pod_with_a_damaged_arrival_*[{*",
     "integration/attempts/test_spare_directories.py::test_work_survives_*[removed]",
-    "integration/changes/test_change_actions.py::test_worker_adds_nothing_*[False-closed]",
-    "integration/changes/test_change_actions.py::test_worker_adds_nothing_*[True-merged]",
     "integration/changes/test_change_upkeep.py::test_failed_check_is_repaired_*[shell]",
     "integration/changes/test_change_upkeep.py::test_schedule_meets_*[None]",
     "integration/repositories/test_descriptions.py::test_kill_while_describing_*[True-None]",
-    "integration/repositories/test_publishing.py::test_agents_rebase_keeps_*[git rm*",
-    "integration/repositories/test_publishing.py::test_next_turn_starts_*[rebase]",
-    "integration/repositories/test_publishing.py::test_restart_keeps_the_edits_*[merge]",
     "process/up/test_up.py::test_workers_run_without_*[missing-in-python]",
 )
 """Further repeats that leave `make test-slow`."""
+LONG_TABLES = tuple(
+    f"{name}.py::*"
+    for name in (
+        "integration/attempts/test_folds",
+        "integration/attempts/test_held_work",
+        "integration/attempts/test_other_settings",
+        "integration/attempts/test_previews",
+        "integration/attempts/test_repeats",
+        "integration/attempts/test_reviewed_diff",
+        "integration/attempts/test_steering",
+        "integration/attempts/test_stops",
+        "integration/changes/test_change_actions",
+        "integration/git/test_exchange",
+        "integration/git/test_repository_shapes",
+        "integration/repositories/test_checked_tree",
+        "integration/repositories/test_publishing",
+        "integration/repositories/test_setup_cache",
+        "integration/repositories/test_submodules",
+        "integration/watches/test_reviews",
+        "model/test_apply_machine",
+        "model/test_apply_stories",
+        "model/test_breaker_simulation",
+        "model/test_publishing_machine",
+        "model/test_rebase_stories",
+        "process/slack/test_slack_threads",
+        "process/test_preloader",
+        "process/test_run_undo",
+    )
+)
+"""Each case in these files takes seconds, so `make test-slow` keeps a sample of every test's cases."""
+SAMPLE_STEP = 7
+"""The sample is the first case and every seventh after it. A prime step varies each parameter of a product."""
 
 
 @cache

@@ -10,6 +10,7 @@ The unit and contract tests that need no server are `quick`, and also run in `ma
 """
 
 import os
+from collections import Counter
 
 import pytest
 
@@ -32,6 +33,8 @@ POSTGRES_IN_MAIN = (
 FORGE_REPEATS = ("integration/watches/test_automatic_reviews.py::*", "integration/watches/test_reviews.py::*")
 REDIS = {"valkey_server", "valkey", "redis"}
 """The same for a real Redis server."""
+SLOW_CASES = pytest.StashKey[Counter]()
+"""How many slow cases of each test in a long table were collected so far."""
 
 
 def _fixture_parameters(item):
@@ -75,6 +78,17 @@ def _is_late_repeat(item):
     return is_listed and not _chooses_its_fixture(item) and not POSTGRES.isdisjoint(_fixture_parameters(item))
 
 
+def _is_outside_the_sample(item):
+    """Count a case of the slow suite, and return whether its long table leaves it to `make test-release`."""
+    if not release_group.matches(item.nodeid, *release_group.LONG_TABLES):
+        return False
+    cases = item.config.stash.setdefault(SLOW_CASES, Counter())
+    test = item.nodeid.partition("[")[0]
+    position = cases[test]
+    cases[test] += 1
+    return position % release_group.SAMPLE_STEP != 0
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config):
     """Register the profile of `make check` only on request, because importing Hypothesis slows every other run."""
@@ -109,6 +123,9 @@ def pytest_itemcollected(item):
         item.add_marker(pytest.mark.release)
     if is_repeat or is_expensive or is_in(SLOW_FOLDERS) or item.get_closest_marker("release"):
         item.add_marker(pytest.mark.slow)
+        is_in_slow_suite = not item.get_closest_marker("system") and not item.get_closest_marker("release")
+        if is_in_slow_suite and _is_outside_the_sample(item):
+            item.add_marker(pytest.mark.release)
 
 
 def pytest_report_header(config):
