@@ -76,6 +76,7 @@ def test_runs_with_limits_complete_after_a_blip_as_they_do_without_breakers(play
     assert play(workload).codes[3:] == play(workload, 0).codes[3:] == [None] * len(urgent)
 
 
+@pytest.mark.release
 def test_blip_leaves_a_capped_backlog_its_whole_delay(play):
     outages = [Outage(end=3 * TICK), Outage(start=130, end=170, codes=("provider_authentication",))]
     results = play(Workload(jobs=backlog(24), outages=outages, cap=1, slots=ONE_WORKER))
@@ -97,6 +98,7 @@ def test_general_fault_fails_at_most_three_runs_of_a_backlog(play, codes, runs, 
     assert not results.blamed_workers
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("codes", "runs"), vary_size(HOST_FAULTS, default="broken DNS"))
 @pytest.mark.parametrize("seconds", [12, pytest.param(120, marks=pytest.mark.release)])
 @pytest.mark.parametrize("strategy", STRATEGIES)
@@ -142,6 +144,7 @@ def list_batches():
         yield in_release(code, fleet, 100, 12, pause)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("defect", "fleet", "bad", "healthy", "pause"), list(list_batches()))
 def test_healthy_runs_get_past_a_batch_that_always_fails(play, defect, fleet, bad, healthy, pause):
     jobs = backlog(healthy, name="healthy", at=pause) + backlog(bad, name="bad", defect=defect, is_background=True)
@@ -152,6 +155,7 @@ def test_healthy_runs_get_past_a_batch_that_always_fails(play, defect, fleet, ba
     assert not on.unexplained
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("strategy", STRATEGIES)
 @pytest.mark.parametrize(
     ("fleet", "runs", "duration"), [("full peer", 16, 100), *(in_release(each, 100, 600) for each in FLEETS)]
@@ -167,6 +171,7 @@ def test_rejected_key_is_named_and_its_backlog_follows_the_cure(play, fleet, run
     assert count_longest_wait(results, since=workload.outages[0].end) <= MAX_LAG + runs * TICK
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("strategy", STRATEGIES)
 @pytest.mark.parametrize("code", ["provider_authentication", "provider_unavailable"])
 def test_fault_of_one_key_neither_blames_a_worker_nor_delays_another_key(play, code, strategy):
@@ -180,6 +185,7 @@ def test_fault_of_one_key_neither_blames_a_worker_nor_delays_another_key(play, c
     assert {kind for kind, _ in results.problems} == {"rejected_key" if "auth" in code else "provider_outage"}
 
 
+@pytest.mark.release
 def test_rejected_key_keeps_its_name_beside_a_broken_worker_which_is_named_after_the_cure(play):
     outages = [Outage(worker="small"), Outage(end=200, codes=("provider_authentication",))]
     results = play(Workload(jobs=backlog(24), outages=outages), DEFAULT_DELAY)
@@ -188,6 +194,7 @@ def test_rejected_key_keeps_its_name_beside_a_broken_worker_which_is_named_after
     assert (results.blamed_workers, count_outside_failures(results.codes)) == ({"small"}, 3)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_worker_whose_git_crashes_leaves_the_repository_to_a_full_peer_and_is_named(play, strategy):
     jobs = backlog(14, at=70, seconds=30) + backlog(3, name="long", seconds=200)
@@ -222,6 +229,7 @@ def mix_workload(seed):
     return Workload(jobs=jobs, outages=outages, cap=chance.choice([None, None, 2, 4]))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.release) for seed in range(2, 30))])
 def test_no_run_fails_because_it_was_held(play, seed):
     workload = mix_workload(seed)

@@ -1,8 +1,11 @@
 """Test the scheduling policies together, on a small simulated fleet with long runs, approvals and lost nodes."""
 
+import pytest
+
 from benchmarks.fleet_day import POD_START, STEP, Day, Simulation
 
 
+@pytest.mark.release
 def test_rollouts_and_preemption_quarantine_no_run_and_stall_none():
     result = Simulation(Day(workers=6, hours=3, mean_answer_minutes=15, preempted_per_hour=1.0)).play()
     counts = result.counts

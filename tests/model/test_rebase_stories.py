@@ -230,6 +230,7 @@ def play(root, story):
     return session
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", STORIES)
 def test_apply_after_a_rebase_is_right_or_names_the_command_that_is(tmp_path, name):
     story = STORIES[name]

@@ -77,6 +77,7 @@ def changes(world: ScaleWorld) -> list[tuple[int, int]]:
     return [(int(each.inputs["staying"]), each.desired) for each in rows if each.inputs["staying"] != each.desired]
 
 
+@pytest.mark.release
 def test_step_load_survives_leader_and_registry_failures(world: ScaleWorld) -> None:
     rules = replace(PODS, down_window=24)  # Two minutes, so that scale-downs fit in the simulation.
     load, chance = Load(world, step), random.Random(3)

@@ -94,6 +94,7 @@ def test_checkout_runs_no_command_and_receives_no_key(laptop):
         assert shell(laptop.repository, "git status -s --ignored") == []
 
 
+@pytest.mark.release
 def test_existing_data_directory_loads_a_profile_only_while_git_does_not_track_it(laptop):
     marker = plant(laptop, "http://127.0.0.1:1")
     shell(laptop.repository, f"git rm -q {INSIDE}/*.[!d]* {INSIDE}/*.db {INSIDE}/.env; umask 77; touch {INSIDE}/oah.db")
@@ -105,6 +106,7 @@ def test_existing_data_directory_loads_a_profile_only_while_git_does_not_track_i
     assert marker.exists()
 
 
+@pytest.mark.release
 def test_unpacked_source_archive_runs_no_command(laptop):
     marker = plant(laptop, "http://127.0.0.1:1")
     shell(laptop.repository, f"rm -r .git {INSIDE}/oah.db; chmod -R go+rX .")

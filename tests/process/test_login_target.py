@@ -45,6 +45,7 @@ def list_sessions(laptop, *options):
     return [each["id"] for each in json.loads(laptop.oah(*options, "session", "list", "--json"))["items"]]
 
 
+@pytest.mark.release
 def test_login_does_not_hide_the_projects_sessions(laptop, team):
     local = json.loads(laptop.exec("--agent", "shell", "--worktree", ".", "--json", "echo one > new").stdout)
     log_in(laptop, team)
@@ -93,6 +94,7 @@ def test_secret_reaches_only_the_server_that_its_command_names(laptop, team):
     assert [each["name"] for each in team.client.secrets()] == ["CRM", "OTHER"]
 
 
+@pytest.mark.release
 def test_down_suggests_commands_that_find_the_projects_unfinished_runs(laptop, team):
     laptop.exec("--agent", "shell", "--detach", "sleep 500")
     log_in(laptop, team)

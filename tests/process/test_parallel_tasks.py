@@ -60,6 +60,7 @@ def list_states(laptop):
     return [state for _, state in sorted(rows)]
 
 
+@pytest.mark.release
 def test_five_tasks_are_answered_reviewed_applied_and_discarded_without_an_id(laptop):
     for number in range(5):
         script = [["ask", f"make step{number}"]] * (number < 2) + [

@@ -160,6 +160,7 @@ def test_agent_gets_no_fork_even_with_the_socket_and_the_token(laptop, sandbox):
     assert done.stdout.startswith((b"the caller differs in: credentials", b"the caller's rights cannot be read")), done
 
 
+@pytest.mark.release
 def test_stale_and_hung_preloader_is_replaced_and_a_killed_one_harms_no_server(laptop):
     """This test ends the preloader of the others, so it comes last."""
     stale, [fork] = find_preloader(laptop), find_servers(laptop)

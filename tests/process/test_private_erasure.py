@@ -25,6 +25,7 @@ def test_command_removes_the_directories_and_the_rows_before_it_returns():
         assert markers.find_marker(markers.read_files(laptop.home), SECRET) == []
 
 
+@pytest.mark.release
 def test_command_removes_the_records_of_applies_which_the_data_list_counts():
     def measure_records():
         return json.loads(laptop.oah("data", "list", "--json"))["items"][0]["apply_records_bytes"]

@@ -111,6 +111,7 @@ def test_undo_loses_nothing_for_good(checkout, answer, meanwhile, afterwards, is
     assert checkout.files == before
 
 
+@pytest.mark.release
 def test_undo_can_be_declined_or_limited_to_paths_and_is_not_repeated(checkout):
     checkout.work(lambda: write_draft(checkout))
     status, shown = checkout.oah("run", "diff", "--undo", answer="n")

@@ -274,6 +274,7 @@ def test_streams_end_when_the_process_stops(sqlite_url, tmp_path):
     broker.close()
 
 
+@pytest.mark.release
 def test_many_idle_streams_cost_one_statement_a_second(api):
     client = api.client()
     session, _ = session_of(client)

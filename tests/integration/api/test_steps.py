@@ -143,6 +143,7 @@ def test_api_key_with_run_scope_can_report_steps(api: Deployment, agent: Agent) 
         assert reader.post(path, json={"name": "x"}).status_code == 403
 
 
+@pytest.mark.release
 def test_run_key_is_rejected_on_other_routes(api: Deployment, agent: Agent) -> None:
     with api.http() as http:
         document = http.get("/openapi.json").json()

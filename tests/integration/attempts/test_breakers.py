@@ -355,6 +355,7 @@ def test_hung_runs_can_be_requeued_right_after_a_waiting_cancel(site, count):
     assert {site.result(run)["status"] for run in runs} == {"completed"}
 
 
+@pytest.mark.release
 @pytest.mark.expensive
 def test_doctor_gives_a_pause_no_error_and_an_unserved_pool_one_cause(site):
     def list_findings(command):

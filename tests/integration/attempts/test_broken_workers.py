@@ -11,6 +11,7 @@ from tests.support import eventually
 WRONG = {"secrets_key": "wrong-key-" * 4}
 
 
+@pytest.mark.release
 @pytest.mark.expensive
 def test_worker_with_the_wrong_key_leaves_the_run_to_one_that_has_it(site):
     site.client.set_secret("DB", "a-password")

@@ -32,6 +32,7 @@ def run_only_on(site, worker, others, action):
     worker.await_empty()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["worker", "other"])
 def test_copy_of_a_running_worker_takes_no_run_and_loses_no_file(site, name, monkeypatch):
     def wait(turn):

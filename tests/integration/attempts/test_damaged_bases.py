@@ -147,6 +147,7 @@ def test_session_that_joined_unnoticed_damage_and_its_fork_keep_their_work(site)
     assert (result["code"], [each["code"] for each in result["file_warnings"]]) == (None, ["files_rebuilt"])
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("chosen", [slice(-1, None), slice(None)])
 def test_setup_runs_again_and_keeps_the_sessions_edits(site, chosen):
     work(site, f"{WORK}; echo patched > node_modules/b; touch node_modules/new", **SETUP)
@@ -176,6 +177,7 @@ def test_repeated_setup_overwrites_no_file_of_the_session(site, chosen):
     assert len(site.commands.turns) == 2, "the setup did not run again"
 
 
+@pytest.mark.release
 def test_failed_setup_overwrites_nothing(site):
     blocker = site.root / "blocker"
     work(site, f"{WORK}; echo patched > node_modules/b", **SETUP | {"setup": f"test ! -e {blocker}; {INSTALL}"})
@@ -215,6 +217,7 @@ def test_session_waits_without_git_and_recovers_with_the_blob(site, command, cap
     assert (result["code"], result["file_warnings"]) == (None, [])
 
 
+@pytest.mark.release
 def test_accepted_loss_keeps_own_files_and_names_the_way_back(site, command):
     work(site, f"{WORK}; cp node_modules/a changed; echo tail >> changed", **SETUP | {"setup": LARGE_INSTALL})
     blobs, pack = site.resources.blobs, list_packs(site, shared_bases.is_from_setup)[-1]
@@ -262,6 +265,7 @@ def lose_base(site):
     move(site)
 
 
+@pytest.mark.release
 def test_accepted_loss_after_a_force_push_keeps_commits_branches_and_stashes(site, command):
     work(site, f"{BRANCHES}; {WORK}; {HISTORY} > ~/history")
     force_push(site)
@@ -276,6 +280,7 @@ def test_accepted_loss_after_a_force_push_keeps_commits_branches_and_stashes(sit
     assert all(each in warning for each in ("`oah/ses_1`", "`side`", "`stash@{0}`", site.server.head("main")[:12]))
 
 
+@pytest.mark.release
 def test_accepted_loss_names_the_files_that_no_commit_has_any_more(site, command):
     work(site, WORK.replace("cp large copy", "touch copy"))
     force_push(site, "echo new > large")
@@ -286,6 +291,7 @@ def test_accepted_loss_names_the_files_that_no_commit_has_any_more(site, command
     assert result["code"] is None and "the old content of `large` is lost" in result["warnings"][0]
 
 
+@pytest.mark.release
 def test_loss_that_was_accepted_while_git_was_away_is_reported_by_the_run_that_continues(site, command):
     work(site, f"{BRANCHES}; {WORK}; git rev-parse HEAD side stash > ~/commits")
     take_forge_away(site)

@@ -155,6 +155,7 @@ def test_lost_responses_and_a_lost_host_repeat_no_work_and_lose_no_result(site):
     lead.end()
 
 
+@pytest.mark.release
 def test_waiting_lead_continues_after_a_lost_worker(site):
     lead = start_lead(site)
     lead.delegate().end()
@@ -220,6 +221,7 @@ def test_scripted_child_gets_the_key_but_no_further_rights(site):
     lead.end()
 
 
+@pytest.mark.release
 def test_child_starts_in_its_leads_directory_and_its_stash_undoes_nothing(site, tmp_path):
     top = create_repository(tmp_path / "shop", {"ui/index": b"1\n"})
     (top / "ui/notes").write_text("mine\n")
@@ -233,6 +235,7 @@ def test_child_starts_in_its_leads_directory_and_its_stash_undoes_nothing(site, 
     lead.end()
 
 
+@pytest.mark.release
 def test_cancel_ends_an_apply_whose_filter_is_stuck(site, tmp_path, monkeypatch):
     monkeypatch.setattr(launcher_pool, "CANCEL_SECONDS", 0)
     top = create_repository(tmp_path / "shop", {"app": b"1\n", ".gitattributes": b"app filter=slow\n"})
@@ -258,6 +261,7 @@ def test_lead_stops_a_child_and_reads_its_result_again(site):
     assert site.result(lead.run)["status"] == "completed"
 
 
+@pytest.mark.release
 def test_each_task_starts_from_the_leads_files_and_only_the_leads_check_decides(site):
     lead = start_lead(site, permissions="all", repository=site.repository(check="test -f parser -a -f tests"))
     lead.shell("echo one >> app; git commit -qam own; echo draft >> app")
@@ -283,6 +287,7 @@ def test_each_task_starts_from_the_leads_files_and_only_the_leads_check_decides(
     assert (result["code"], result["check"]["status"], result["warnings"]) == (None, "passed", [])
 
 
+@pytest.mark.release
 def test_lead_keeps_out_work_that_has_come_again(site):
     lead = start_lead(site, permissions="edit")
     lead.shell("git init -q")
@@ -296,6 +301,7 @@ def test_lead_keeps_out_work_that_has_come_again(site):
     lead.end()
 
 
+@pytest.mark.release
 def test_commands_get_a_childs_whole_change_or_only_its_unapplied_work(site, monkeypatch):
     def invoke(command, cwd):
         monkeypatch.chdir(cwd)
@@ -319,6 +325,7 @@ def test_commands_get_a_childs_whole_change_or_only_its_unapplied_work(site, mon
             reader.session_diff("ses_2", unapplied=True)
 
 
+@pytest.mark.release
 def test_ignored_files_reach_the_child_but_not_the_blob_store(site):
     lead = start_lead(site, permissions="edit")
     rules = '{"permissions": {"deny": ["Edit(/LICENSE)"], "ask": ["Write(*.lock)"]}}'

@@ -84,6 +84,7 @@ def test_warm_agent_gets_changed_instructions_with_its_next_turn(open_site):
     assert [each in second for each in ("Use spaces.", "`exit 0`", "Be brief.", "Use tabs.")] == [True] * 3 + [False]
 
 
+@pytest.mark.release
 def test_changed_file_has_no_effect_until_it_is_merged(open_site):
     site = open_shop(open_site, 'check = "test -e proof"', fix_turns=0)
     site.open_session(repository="shop")
@@ -128,6 +129,7 @@ def test_file_obtains_nothing_that_was_not_granted(open_site):
     assert result["code"] == "environment_invalid" and "oah-env.toml, line 2" in result["error"]["message"]
 
 
+@pytest.mark.release
 def test_session_reads_current_copies_of_the_granted_repositories_and_has_the_teams_skills(open_site):
     site = open_shop(open_site, "", reads=["protos", "gone"])
     protos = store_other(site, "protos", {"api": b"1\n"})
@@ -166,6 +168,7 @@ def test_worker_mirrors_only_the_urls_that_it_allows(open_site):
     assert "OAH_WORKER__REPOSITORIES" in result["error"]["message"]
 
 
+@pytest.mark.release
 def test_stored_setup_opts_in_and_cannot_replace_the_agent_program(open_site):
     setup = """mkdir -p bin; printf '#!/bin/sh' | tee bin/bash > bin/tool; chmod +x bin/*
         trap : EXIT; export PATH="$PWD/bin:$PATH" MODE=stored"""
@@ -263,6 +266,7 @@ def test_cached_setup_follows_only_the_granted_repositories_that_it_has_read(ope
     assert start_session(site, "grep 2 node_modules/version") == ([], False)
 
 
+@pytest.mark.release
 def test_fresh_setup_replaces_the_cached_result(open_site):
     site = open_shop(open_site, 'setup = "cp script installed"\nsetup_inputs = "lock"')
     site.server.on("main", "echo old > script")
@@ -299,6 +303,7 @@ def test_setup_that_the_agent_broke_gives_a_fix_turn_and_its_lock_file_is_commit
     assert git(site.server.path, "show", f"{BRANCH}:uv.lock") == "new\n"
 
 
+@pytest.mark.release
 def test_lock_file_stays_out_if_only_the_base_has_changed_an_input(open_site):
     site = open_shop(open_site, LOCKING)
     site.server.on("main", "echo old | tee manifest uv.lock")
@@ -322,6 +327,7 @@ def test_agents_refused_host_is_not_blamed_on_the_setup(open_site):
     assert "--setup-host" not in result["error"]["message"]
 
 
+@pytest.mark.release
 def test_lock_file_with_the_proxys_address_is_not_published(open_site):
     site = open_shop(open_site, "", fix_turns=1)
     site.client.set_secret("REGISTRY", "registry-token-1234", origin="https://packages.example.test")
@@ -339,6 +345,7 @@ def open_with_proxy(open_site, **fields):
     return site
 
 
+@pytest.mark.release
 def test_lock_file_with_an_earlier_workers_proxy_is_not_published(open_site):
     site = open_with_proxy(open_site)
     site.server.on("main", "echo registry=http://localhost:4873 > .npmrc")

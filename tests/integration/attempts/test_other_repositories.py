@@ -50,6 +50,7 @@ def enter(site, origin, finished):
             return client.submit(client.fork_session(site.session, rewind=True), "Work.")["id"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["handbook", "lib"])
 def test_no_path_leads_to_a_turn_while_a_repository_is_unavailable(site, name):
     site.start_worker(settings={"breaker_seconds": 0})
@@ -72,6 +73,7 @@ def test_no_path_leads_to_a_turn_while_a_repository_is_unavailable(site, name):
     assert f"oah_repository_mirror_failures_total {len(paths)}.0" in site.client.metrics()
 
 
+@pytest.mark.release
 def test_drained_turn_continues_only_with_the_teams_instructions(site):
     site.open_session(repository="shop")
     site.agent.will(["echo > new", hold])
@@ -152,6 +154,7 @@ def test_session_of_a_deleted_repository_cannot_read_a_later_one_with_a_granted_
     assert site.run()["code"] is None, "the run did not try to fetch the new repository"
 
 
+@pytest.mark.release
 def test_worker_that_alone_cannot_reach_the_handbook_leaves_its_runs_to_a_peer(site):
     peer = site.start_worker()
     peer.broker.broken |= {"claim", "wait"}

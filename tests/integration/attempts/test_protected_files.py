@@ -104,6 +104,7 @@ def test_setup_that_protects_its_directories_runs_once(site):
     assert len(site.commands.turns) == 1
 
 
+@pytest.mark.release
 def test_repeated_setup_keeps_the_protected_trees_that_the_session_has_added(site):
     added = ("cache/added", "~/cache/added")
     site.open_session(repository=cached_setup(site))

@@ -264,6 +264,7 @@ def test_message_of_a_run_under_fail_is_not_delivered_again_by_a_later_run(site)
     assert [each["code"] for each in site.client.dead_letters(kind="message")] == ["not_repeated"]
 
 
+@pytest.mark.release
 def test_steered_message_of_a_lost_run_under_fail_becomes_a_dead_letter(site):
     site.agent.will(hold)
     site.submit(recovery={"strategy": "fail"})
@@ -355,6 +356,7 @@ def test_requeue_safe_resumes_only_if_no_call_is_in_doubt(site, action, calls):
     assert (site.client.run(run)["recovery"] or {}).get("calls_in_doubt") == calls
 
 
+@pytest.mark.release
 def test_quarantine_names_the_call_everywhere_and_a_requeue_continues_the_turn(site):
     run = interrupt(site, "kill", "agent", "requeue_safe")
     assert DEPLOY in site.result(run)["error"]["message"]
@@ -374,6 +376,7 @@ def test_quarantine_names_the_call_everywhere_and_a_requeue_continues_the_turn(s
     assert "calls_in_doubt" not in site.client.run(run)["recovery"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("cause", ["kill", "drain_then_fail"])
 def test_error_of_a_failed_run_names_its_open_call(site, cause):
     site.agent.will([deploy, hold])
@@ -384,6 +387,7 @@ def test_error_of_a_failed_run_names_its_open_call(site, cause):
     assert DEPLOY in site.result(run)["error"]["message"]
 
 
+@pytest.mark.release
 def test_agent_that_gets_its_prompt_again_is_told_of_the_earlier_calls(site):
     site.agent.will([finish(), hold])
     run = begin(site, "agent", "requeue_running")

@@ -119,6 +119,7 @@ class Conversation:
         self.follow()
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("seed", "rounds"), [(1, 1), *((seed, 2) for seed in range(2, 7))])
 def test_every_attempt_has_the_settings_of_its_run(site, seed, rounds):
     conversation = Conversation(site, seed)

@@ -90,6 +90,7 @@ def test_idle_pod_stays_until_its_files_are_saved(site):
     assert worker_of(site, site.submit()) == second.id
 
 
+@pytest.mark.release
 def test_terminating_pod_waits_out_an_outage_of_the_blob_store(site):
     pod = start_pod(site)
     site.agent.will(["touch kept", lambda turn: pod.blobs.off(), reply(keep_warm=False)], "test -e kept")
@@ -116,6 +117,7 @@ def test_pod_takes_its_next_run_without_another_pod(site, is_saved):
     assert worker_of(site, site.submit()) == pod.id
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_first_run", [True, False])
 def test_pod_stays_until_the_files_of_a_lost_attempt_are_saved(site, is_first_run):
     pod = start_pod(site)
@@ -246,6 +248,7 @@ def test_persons_close_releases_an_unsaved_pod_after_a_last_try(site, caplog, fi
     assert ("discarding" in caplog.text) != fits
 
 
+@pytest.mark.release
 def test_automatic_close_keeps_an_unsaved_pod_and_doctor_names_it(site):
     pod = leave_unsaved(site)
     site.client.close_session(site.session)

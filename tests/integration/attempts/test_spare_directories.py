@@ -126,6 +126,7 @@ def test_session_with_a_spare_has_the_files_modes_and_git_state_of_one_without(s
     assert restored.partition("refs/")[0] == with_spare.partition("refs/")[0]
 
 
+@pytest.mark.release
 def test_only_changed_files_are_read_with_and_without_a_spare(open_site, monkeypatch):
     shop = Shop(open_site(FILES | {f"src/{number}": b"%d" % number for number in range(600)}), monkeypatch)
     shop.define(f'{SETUP}; for n in $(seq 600); do echo $n > node_modules/$n; done; echo "$PWD" > node_modules/path')
@@ -148,6 +149,7 @@ def test_only_changed_files_are_read_with_and_without_a_spare(open_site, monkeyp
     assert shop.site.run()["file_warnings"] == []
 
 
+@pytest.mark.release
 def test_changed_input_variable_or_definition_discards_the_spares_setup(shop):
     shop.prepare()
     shop.site.server.on("main", "echo 2 > lock")
@@ -163,12 +165,14 @@ def test_changed_input_variable_or_definition_discards_the_spares_setup(shop):
     assert len(shop.list_spares()) == 2  # One part is beside the homes.
 
 
+@pytest.mark.release
 def test_setup_that_collides_with_a_new_file_does_not_count_as_used(shop):
     shop.prepare()
     shop.site.server.on("main", "mkdir node_modules; echo 1 > node_modules/a")
     assert shop.run(warning="the setup cache was not used") == ("checkout_only", True)
 
 
+@pytest.mark.release
 def test_claim_adds_the_submodules_of_its_own_commit(shop):
     server, url = shop.site.server, shop.site.repository()["url"]
     link = "git update-index --add --cacheinfo 160000,$(git rev-parse HEAD),sub; mkdir -p sub"
@@ -208,6 +212,7 @@ def test_failed_update_of_gits_index_fails_the_run(shop):
     assert shop.site.run()["code"] == "repository_failed"
 
 
+@pytest.mark.release
 def test_changed_attributes_discard_the_checkout(shop):
     shop.prepare()
     shop.site.server.on("main", "echo 'app text eol=crlf' > .gitattributes")
@@ -225,6 +230,7 @@ def test_setup_that_is_newer_than_the_spare_discards_it(shop):
     assert shop.run() == ("outdated", False)
 
 
+@pytest.mark.release
 def test_refused_credential_and_other_workspace_get_nothing_of_the_spare(shop):
     site, refusal = shop.site, shop.site.root / "refusal"
     shop.wrap_git("*ls-remote*", f"! cat {refusal} >&2 2>/dev/null || exit 128")
@@ -276,6 +282,7 @@ def test_session_does_without_the_lost_part_of_a_spare(shop, lost, outcome):
     shop.await_builds(2)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("damage", ["removed", "changed"])
 def test_work_survives_a_base_that_was_damaged_after_the_build(shop, damage):
     site, blobs = shop.site, shop.site.resources.blobs
@@ -289,6 +296,7 @@ def test_work_survives_a_base_that_was_damaged_after_the_build(shop, damage):
     assert result["code"] is None and {each["code"] for each in result["file_warnings"]} <= {"files_rebuilt"}
 
 
+@pytest.mark.release
 def test_damaged_setup_fails_the_build_and_the_pods_session_runs_the_setup(shop):
     blobs = shop.site.resources.blobs
     shop.start_worker(keeps_spares=False)

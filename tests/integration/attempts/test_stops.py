@@ -256,6 +256,7 @@ def test_approval_outlasts_database_outages_during_the_wake(site):
     assert site.agent.turns[1].request.approval == Approval(CALL, "1")
 
 
+@pytest.mark.release
 def test_lost_turn_continues_from_its_checkpoint_which_may_lack_the_last_calls(site):
     def spend(turn):
         turn.request.progressed(TurnProgress(answered=True, usage=Usage(input_tokens=2)))

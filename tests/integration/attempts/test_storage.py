@@ -81,6 +81,7 @@ def drain_and_decide(site, storage):
     return decide(storage)
 
 
+@pytest.mark.release
 def test_checkout_history_and_setup_are_stored_once_per_workspace(site, command):
     repository = site.repository(**SETUP)
     first = start_session(site, repository=repository)
@@ -175,6 +176,7 @@ def test_leader_exports_the_stored_bytes(site):
     )
 
 
+@pytest.mark.release
 def test_idle_sessions_are_closed_unless_they_hold_work(site, storage):
     start_session(site, "echo 2 > app", publish={**PUBLISH, "pull_request": True})
     start_session(site, "echo 3 > app", publish=PUBLISH)
@@ -239,6 +241,7 @@ def test_local_session_does_not_move_without_an_upload_that_only_its_host_has(si
     assert [each["code"] for each in site.result(run)["file_warnings"]][-1] == "files_moved"
 
 
+@pytest.mark.release
 def test_stash_or_commit_on_another_branch_keeps_the_session_open(site, storage):
     start_session(site, "echo 2 > app; git stash -q")
     start_session(site, "git switch -qc other; echo 2 > app; git commit -qam Two; git switch -q -; git pack-refs --all")

@@ -62,6 +62,7 @@ def release(site, commit, *, by="watch:shop:ann"):
     return site.result(submit_as_watch(site, site.session, record={"releases": commit}, by=by, publish=publish))
 
 
+@pytest.mark.release
 def test_run_and_pull_request_name_sensitive_files_also_if_they_are_renamed(open_site):
     site = open_shop(open_site, sensitive_files=["deploy/*.sh"])
     script = f"echo new > {WORKFLOW}; {COMMIT}; echo old > {WORKFLOW}"

@@ -28,6 +28,7 @@ BUDGETS = {
 TEXTS = reply("<commit-message>Change the app</commit-message>")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("check", BUDGETS)
 def test_turns_stay_within_their_budgets(site, monkeypatch, check):
     log = site.root / "stagings"
@@ -91,6 +92,7 @@ def test_diff_has_a_change_that_the_inspection_missed(site):
     assert b"+unseen" in site.client.diff(site.run()["id"])
 
 
+@pytest.mark.release
 def test_file_written_after_the_check_is_reported_and_left_for_the_next_push(site):
     site.open_session(repository=site.repository(check="test ! -e late"))
     site.agent.will("echo > first", "echo > second")

@@ -57,6 +57,7 @@ def test_commands_take_a_change_from_its_preview_to_closed_pull_requests(world):
     assert (world.settle()["a"], a.states[-1], a.read("bump-2", "version")) == ("open", ("bump-2", "open"), "old\n")
 
 
+@pytest.mark.release
 def test_close_gives_up_no_work_that_appears_during_the_question(world, monkeypatch):
     def add_work(*_, **__):
         world.start("echo more > more", "done")
@@ -72,6 +73,7 @@ def test_close_gives_up_no_work_that_appears_during_the_question(world, monkeypa
     assert world.states() == {"a": "closed", "done": "ready"}
 
 
+@pytest.mark.release
 def test_repetition_starts_only_what_is_missing_and_a_new_prompt_skips_ended_work(world):
     hosted = {name: world.add(name) for name in ("kept", "merged", "rejected")}
     assert world.start(repositories="kept", run={"timeout_seconds": 77}) == {"kept": "started"}
@@ -101,6 +103,7 @@ def test_repetition_starts_only_what_is_missing_and_a_new_prompt_skips_ended_wor
     assert (world.settle()["rejected"], hosted["rejected"].states[-1]) == ("open", ("bump-2", "open"))
 
 
+@pytest.mark.release
 def test_change_that_has_become_empty_closes_its_pull_request_and_can_open_another(world):
     shop = world.add("shop")
     world.start(pr=True)
@@ -121,6 +124,7 @@ def test_change_that_has_become_empty_closes_its_pull_request_and_can_open_anoth
     assert world.states() == {"shop": "rejected"}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("state", ["merged", "closed"])
 @pytest.mark.parametrize("during_turn", [False, True])
 def test_worker_adds_nothing_to_a_pull_request_that_ends_after_the_amendment(world, state, during_turn):
@@ -139,6 +143,7 @@ def test_worker_adds_nothing_to_a_pull_request_that_ends_after_the_amendment(wor
     assert (shop.states, shop.head(NAME), len(world.site.agent.turns)) == ([(NAME, state)], head, 1 + during_turn)
 
 
+@pytest.mark.release
 def test_branch_of_somebody_else_is_refused_at_the_start_and_at_the_push(world):
     early, late = world.add("early"), world.add("late")
     create_branch = f"git commit -q --allow-empty -m Theirs; git push -q origin HEAD:refs/heads/{NAME}; exit"
@@ -175,6 +180,7 @@ def test_actions_leave_forks_and_sessions_with_the_label_alone(world):
     assert [(each["state"], each["queued_count"]) for each in map(world.client.session, others)] == [("open", 1)] * 2
 
 
+@pytest.mark.release
 def test_requeue_after_a_stop_repeats_every_cancelled_prompt_in_order(world):
     shop = world.add("shop")
     agent = {"session": {"agent": AGENT}}
@@ -196,6 +202,7 @@ def test_script_is_refused_until_the_one_before_it_has_ended(world):
     assert (world.settle(), world.start("echo 2 > second", pr=True)) == ({"shop": "ready"}, {"shop": "amended"})
 
 
+@pytest.mark.release
 def test_requeue_after_the_push_opens_the_pull_request_without_repeating_the_script(world):
     shop = world.add("shop")
     world.forge.forbidden = "/pulls"
@@ -229,6 +236,7 @@ def test_closing_waits_for_a_run_and_names_it_as_unfinished_work(world):
     assert (world.states(), shop.states) == ({"shop": "closed"}, [])
 
 
+@pytest.mark.release
 def test_new_session_continues_the_pull_request_of_a_closed_one_or_of_another_agent(world):
     shop = world.add("shop")
     world.start(pr=True)
@@ -244,6 +252,7 @@ def test_new_session_continues_the_pull_request_of_a_closed_one_or_of_another_ag
     assert shop.files(NAME) == {"version", "two", "three"}
 
 
+@pytest.mark.release
 def test_run_gives_up_its_slot_between_the_push_and_a_pull_request_that_must_wait(world):
     shop, window = world.add("shop"), find_window("github", "creation")
     for _ in range(window.requests):

@@ -17,6 +17,7 @@ def row(world):
     return world.rows()["shop"]
 
 
+@pytest.mark.release
 def test_review_and_queued_firing_wait_for_a_preview_and_the_review_follows_it(world):
     shop = world.add("shop", watch={})
     world.oah(
@@ -48,6 +49,7 @@ def test_review_and_queued_firing_wait_for_a_preview_and_the_review_follows_it(w
     assert (row(world)["state"], shop.files(NAME)) == ("open", {"version", "preview", "fix"})
 
 
+@pytest.mark.release
 def test_failed_script_is_readable_but_leaves_nothing_to_the_next_one(world):
     shop = world.add("shop", setup="mkdir -p cache; echo > cache/kept; echo > local")
     world.start("printf 'cache\\n*.tmp\\n' > .gitignore", pr=True)
@@ -71,6 +73,7 @@ def test_failed_script_is_readable_but_leaves_nothing_to_the_next_one(world):
     assert all(each.closes for each in world.site.agent.programs)
 
 
+@pytest.mark.release
 def test_script_is_applied_once_after_a_failed_check(world, tmp_path):
     shop = world.add("shop", check=f"test -e {tmp_path}/passes")
     world.start("echo 1 >> log", pr=True)
@@ -80,6 +83,7 @@ def test_script_is_applied_once_after_a_failed_check(world, tmp_path):
     assert (row(world)["state"], shop.read(NAME, "log")) == ("open", "1\n")
 
 
+@pytest.mark.release
 def test_longer_timeout_does_not_repeat_a_script_that_has_ended(world):
     shop = world.add("shop")
     world.forge.forbidden = "/pulls"
@@ -91,6 +95,7 @@ def test_longer_timeout_does_not_repeat_a_script_that_has_ended(world):
     assert (row(world)["state"], shop.read(NAME, "log")) == ("open", "1\n")
 
 
+@pytest.mark.release
 def test_requeued_script_does_not_bring_back_a_commit_that_a_person_removed(world, tmp_path):
     shop = world.add("shop", check=f"test ! -e log || test -e removed || test -e {tmp_path}/passes")
     world.start(pr=True)
@@ -114,6 +119,7 @@ def test_requeue_refuses_to_continue_a_script_that_would_repeat(world, tmp_path)
     assert (tmp_path / "log").read_text() == "1\n"
 
 
+@pytest.mark.release
 def test_worker_refuses_to_continue_a_script_if_only_an_earlier_one_was_pushed(world, tmp_path):
     shop = world.add("shop")
     world.start("echo 1 >> log", pr=True)
@@ -157,6 +163,7 @@ def test_work_whose_runs_an_earlier_release_has_deleted_is_unknown_until_it_has_
     assert (row(world)["state"], "half" in world.oah("change", "diff", NAME).stdout) == ("ready", True)
 
 
+@pytest.mark.release
 def test_persons_title_lasts_until_a_new_one_is_given_for_that_repository(world):
     def publish(title, **options):
         world.client.publish_change(NAME, title=title, **options)
@@ -172,6 +179,7 @@ def test_persons_title_lasts_until_a_new_one_is_given_for_that_repository(world)
     assert (row(world)["needs_user"], "conflicted" in row(world)["note"]) == (True, True)
 
 
+@pytest.mark.release
 def test_next_wave_of_a_script_gets_the_title_and_description_of_the_first(world):
     world.add("first")
     shop = world.add("shop")

@@ -45,6 +45,7 @@ def fleet(start_fleet: Callable[..., Fleet], monkeypatch: pytest.MonkeyPatch, tm
     return running
 
 
+@pytest.mark.release
 def test_doctor_and_repair(fleet: Fleet) -> None:
     healthy = call("doctor", "--direct", "--json")
     assert healthy.exit_code == 0, healthy.stdout

@@ -136,6 +136,7 @@ def test_subscription_and_acknowledgement_outlast_a_database_outage(postgres_fre
         assert late.message().payload == b"after"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [1])
 def test_two_groups_handle_every_harmless_message_while_members_crash_and_freeze(gateways, tmp_path, seed):
     chance, groups = random.Random(seed), ("billing", "shipping")

@@ -286,6 +286,7 @@ def fetch(line: RawNatsClient, box: str, wait: int = 0, **body: object) -> list[
     return found
 
 
+@pytest.mark.release
 def test_fetch_and_ack_of_each_message(gateways: MakeGateway) -> None:
     gateway = gateways(lease=timedelta(seconds=5))
     line, other, box = gateway.line(headers=True), gateway.line(), gateway.box()

@@ -71,6 +71,7 @@ def test_each_task_has_the_leads_current_refs(pair):
     assert (pair.kid.shell(refs), pair.activity.branches) == (pair.lead.shell(refs), [])
 
 
+@pytest.mark.release
 def test_sparse_child_follows_the_leads_files_and_patterns(tmp_path):
     pair = create_pair(tmp_path, "sparse-partial")
     pair.lead.shell("mkdir extra; echo 1 > extra/own")

@@ -69,6 +69,7 @@ def test_reverted_change_is_unapplied_and_arrives_whole_with_its_fix(pair, rever
     assert pair.lead.read("a").startswith("require ptr\n")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("edit", "reworked"),
     [
@@ -89,6 +90,7 @@ def test_leads_edits_of_an_applied_change_reach_the_child_and_stay(pair, edit, r
     assert pair.kid.shell("git rev-parse HEAD; tail *") == pair.lead.shell("git rev-parse HEAD; tail *")
 
 
+@pytest.mark.release
 def test_conflict_that_the_lead_takes_back_goes_to_the_child(pair):
     pair.task("sed -i '1c theirs' a")
     pair.lead.shell("sed -i '1c ours' a; git commit -qam ours")
@@ -138,6 +140,7 @@ def test_edit_near_a_change_counts_as_a_reset_only_if_no_line_is_left(pair, edit
     assert (merge["merged"], merge["conflicts"]) == (merged, conflicts)
 
 
+@pytest.mark.release
 def test_user_gets_a_withheld_file_without_the_parts_that_the_lead_has_undone(pair):
     pair.task()
     pair.lead.shell("echo mine > own")
@@ -150,6 +153,7 @@ def test_user_gets_a_withheld_file_without_the_parts_that_the_lead_has_undone(pa
     assert (outcome.files, outcome.conflicts) == ([], [])
 
 
+@pytest.mark.release
 def test_conflict_without_markers_keeps_both_versions(pair):
     pair.task(r"printf '\0theirs' > image; echo theirs >> a; rm b")
     pair.lead.shell(r"printf '\0ours' > image; rm a; echo ours >> b")
@@ -158,6 +162,7 @@ def test_conflict_without_markers_keeps_both_versions(pair):
     assert (pair.lead.read("image"), pair.lead.read("image.kid")) == ("\0ours", "\0theirs")
 
 
+@pytest.mark.release
 def test_withheld_file_stays_with_the_child_also_under_the_leads_new_name(pair):
     pair.task("echo theirs | tee -a a b > c")
     pair.lead.shell("git mv b secret")
@@ -173,6 +178,7 @@ def test_change_is_merged_from_its_own_base_if_the_next_task_never_ran(pair):
     assert (pair.apply()["merged"], pair.lead.read("a")) == (["a", "ptr"], f"require ptr\n{TEXT}mine\n")
 
 
+@pytest.mark.release
 def test_command_merges_from_the_same_base_and_keeps_the_work_of_earlier_tasks(pair):
     def apply():
         assert not pair.apply_as_user(unapplied=True).conflicts
@@ -189,6 +195,7 @@ def test_command_merges_from_the_same_base_and_keeps_the_work_of_earlier_tasks(p
     assert (pair.lead.read("a"), pair.lead.read("ptr")) == (expected, "better\n")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("earlier_tasks", "by_command"), [(0, False), (1, False), (1, True)])
 def test_task_from_files_that_have_returned_removes_no_work_of_an_earlier_task(pair, earlier_tasks, by_command):
     def apply():
@@ -207,6 +214,7 @@ def test_task_from_files_that_have_returned_removes_no_work_of_an_earlier_task(p
     assert pair.lead.shell("git status --short") == " M b\n?? ptr\n"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("earlier_tasks", "is_partial"), [(0, False), (1, False), (1, True)])
 def test_users_correction_of_a_change_that_the_command_merged_stays(pair, earlier_tasks, is_partial):
     for _ in range(earlier_tasks):
@@ -228,6 +236,7 @@ def test_change_that_the_command_merged_is_applied_until_it_is_reverted(pair):
     assert pair.apply()["merged"] == ["a", "ptr"]
 
 
+@pytest.mark.release
 def test_conflict_of_the_command_that_the_user_takes_back_goes_to_the_child(pair):
     pair.task("sed -i '1c theirs' a")
     pair.lead.shell("sed -i '1c ours' a; git commit -qam ours")
@@ -236,6 +245,7 @@ def test_conflict_of_the_command_that_the_user_takes_back_goes_to_the_child(pair
     assert pair.task().marked == ["a"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("edit", "named"), [("git checkout -q a; rm ptr image", ["a", "image", "ptr"]), ("echo mine >> a; mv ptr p", [])]
 )
@@ -248,6 +258,7 @@ def test_removed_work_of_an_earlier_task_is_named(pair, edit, named):
     assert pair.apply()["reworked"] == named
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("has_further_task", [False, True])
 def test_lead_is_told_that_reverted_work_returns(pair, has_further_task):
     pair.task(ADD_POINTER)
@@ -266,6 +277,7 @@ def test_lead_is_told_that_reverted_work_returns(pair, has_further_task):
     assert (pair.apply()["merged"], pair.lead.read("a")) == (["c"], TEXT)
 
 
+@pytest.mark.release
 def test_reverted_commit_stays_out_of_the_childs_next_task_and_is_named(pair):
     pair.task(ADD_POINTER)
     pair.apply()
@@ -295,6 +307,7 @@ def test_whole_change_has_the_work_of_every_task_and_no_edit_of_the_lead(pair, i
     assert (pair.whole.warning, pair.whole.insertions, pair.change.insertions) == (None, 4, 1 if is_applied else 4)
 
 
+@pytest.mark.release
 def test_whole_change_has_the_childs_version_of_the_leads_work_and_names_what_it_cannot_show(pair):
     pair.task()
     pair.lead.shell("echo 41 > parser; echo mistake >> a; mv b moved; sed -i '1c mine' a")
@@ -314,6 +327,7 @@ def test_whole_change_keeps_the_content_of_lfs_files(pair):
     assert read_whole_change(pair) == {"one.big": ["+1"], "two.big": ["+1", "+2"]}
 
 
+@pytest.mark.release
 def test_change_and_record_of_release_0_8_0_are_understood(pair):
     pair.task(ADD_POINTER)
     pair.whole = replace(pair.whole, base=None)
@@ -449,6 +463,7 @@ class Walk:
         self.owed, self.undo = owed, undo
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(each, marks=pytest.mark.release) for each in range(3, 30))])
 def test_no_line_of_either_agent_is_lost(pair, seed):
     walk = Walk(pair, seed)

@@ -223,6 +223,7 @@ def _work_off(world: World) -> None:
             worker.settle(session)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("redis_lost", [False, True], ids=["told", "redis lost meanwhile"])
 def test_recovery_matches_matrix(make_world: MakeWorld, *, redis_lost: bool) -> None:
     world = make_world(strategy=Strategy.FAIL, max_attempts=0, sessions=0)

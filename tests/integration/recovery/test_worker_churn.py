@@ -67,6 +67,7 @@ def test_drain_and_recovery_do_not_requeue_twice(make_world: MakeWorld) -> None:
     world.check()
 
 
+@pytest.mark.release
 def test_bulk_recovery_survives_database_outage(make_world: MakeWorld) -> None:
     """Each of 100 runs is recovered once despite a lost commit reply and a lost statement."""
     world = make_world(sessions=0)
@@ -87,6 +88,7 @@ def test_bulk_recovery_survives_database_outage(make_world: MakeWorld) -> None:
     world.check_places()
 
 
+@pytest.mark.release
 def test_worker_churn_causes_no_recovery(make_world: MakeWorld) -> None:
     """Thirty workers start, claim and finish or drain, with a leader pass at every step."""
     world = make_world(sessions=12)

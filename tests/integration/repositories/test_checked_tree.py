@@ -23,6 +23,7 @@ def show(session, path):
     return git(session.server.path, "show", f"{BRANCH}:{path}")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fields", [{}, {"check": "echo formatted >> a"}, {"check": "true", "hooks": True}], ids=str)
 def test_later_writes_stay_out_also_if_a_merge_repeats_the_check(published, fields):
     session = published(**fields)
@@ -54,6 +55,7 @@ def test_commands_that_a_turn_leaves_running_stop_before_the_check(site):
     assert (result["code"], result["check"]["fix_turns"], site.server.subjects()) == (None, 0, ["Work"])
 
 
+@pytest.mark.release
 def test_upload_during_the_check_waits_for_the_next_publication(site):
     site.open_session(repository=site.repository(check="echo x > report"))
     site.run()

@@ -60,6 +60,7 @@ def test_default_branch_is_never_the_sessions_branch(published, fields):
     assert (result.code, result.turns) == ("branch_refused", 0)
 
 
+@pytest.mark.release
 def test_existing_branch_is_continued_and_its_commits_are_protected(published):
     session = published(branch="login")
     session.server.git("push", "-q", "origin", "main:login")
@@ -71,6 +72,7 @@ def test_existing_branch_is_continued_and_its_commits_are_protected(published):
     assert {"theirs", "other"} <= session.server.files("login")
 
 
+@pytest.mark.release
 def test_pull_request_link_survives_a_move_only_if_it_has_the_same_branch(published, tmp_path):
     session = published(name="shop")
     session.run("echo a > a")
@@ -84,6 +86,7 @@ def test_pull_request_link_survives_a_move_only_if_it_has_the_same_branch(publis
     assert session.shell("git remote get-url origin").stdout.strip() == session.repository.url
 
 
+@pytest.mark.release
 def test_url_with_unrelated_history_is_refused_until_it_is_restored(published, tmp_path):
     session = published(forge=False, name="shop")
     session.run("echo a > a")
@@ -103,6 +106,7 @@ def test_new_check_and_setup_apply_to_unchanged_files(published):
     assert session.shell("cat ~/setups").stdout.split() == ["1", "2"]
 
 
+@pytest.mark.release
 def test_setup_is_repeated_when_its_inputs_change_and_the_agent_may_repair_them(published):
     setup = "grep -v broken deps/a.lock >> ~/setups"
     session = published({"deps/a.lock": b"1\n"}, setup=setup, setup_inputs=["**/*.lock"])
@@ -119,6 +123,7 @@ def test_commands_start_in_the_subdirectory_which_must_be_a_real_one(published):
     assert session.run("rm -r 'my api'; ln -s .. 'my api'").code == "repository_ref_not_found"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("first", ["session", "person"])
 def test_empty_repository_gets_a_pull_request(published, first):
     session = signing(published, check="true")
@@ -134,6 +139,7 @@ def test_empty_repository_gets_a_pull_request(published, first):
     assert push or (log(session, "%s %G?", "trunk"), session.server.files("trunk")) == (["Initial commit G"], set())
 
 
+@pytest.mark.release
 def test_every_pushed_commit_is_signed_once_by_one_identity(published):
     session = signing(published, check="echo formatted > app")
     first = session.run(f"echo a > a; {COMMIT} A; echo b > b", kill_at=session.server.head, move=True)
@@ -149,6 +155,7 @@ def test_every_pushed_commit_is_signed_once_by_one_identity(published):
     assert (session.run("echo d > d").code, session.server.head()) == ("signing_failed", head)
 
 
+@pytest.mark.release
 def test_hooks_run_only_on_request_and_their_edits_are_checked(published):
     hooks = {
         "hooks/pre-commit": b"! grep -q bad app && { ! grep -q ugly app || { echo tidy > app; exit 1; }; }",

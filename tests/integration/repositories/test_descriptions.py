@@ -15,6 +15,7 @@ def texts(name):
     return lambda: f"Sure.\n{commit}<pr-title>Title {name}</pr-title><pr-description>Body {name}</pr-description>"
 
 
+@pytest.mark.release
 def test_texts_follow_the_change_until_a_person_edits_them(published):
     session = published(TEMPLATE)
     session.describe = texts("a")
@@ -51,6 +52,7 @@ def test_describing_turns_edits_are_not_published_and_it_is_not_repeated_after_a
     assert session.shell("ls; cat app").stdout.split() == ["app", "notes", "local"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("move", "check"), [(False, None), (True, None), (True, "echo formatted > a")])
 def test_kill_while_describing_repeats_only_that_turn_and_publishes_none_of_its_edits(published, move, check):
     session = published(check=check)
@@ -67,6 +69,7 @@ def test_kill_while_describing_repeats_only_that_turn_and_publishes_none_of_its_
     assert (session.server.changes(), session.server.subjects()) == ({"a"}, ["Add a"])
 
 
+@pytest.mark.release
 def test_texts_about_work_that_is_merged_meanwhile_do_not_describe_the_next_pull_request(published):
     session = published()
     session.describe = texts("a")

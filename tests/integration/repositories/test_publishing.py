@@ -75,6 +75,7 @@ def test_recovery_after_the_push_keeps_the_commit_and_a_persons_next_one(publish
     assert len(session.server.pull_requests) == 1
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("script", "turns", "changes"),
     [
@@ -91,6 +92,7 @@ def test_turn_is_repeated_if_the_snapshot_omits_its_files(published, script, tur
     assert (result.error, result.turns, session.server.changes()) == (None, turns, changes)
 
 
+@pytest.mark.release
 def test_tracked_files_that_the_snapshot_omits_are_not_published_as_deleted(session):
     session.server.on("main", "mkdir dist; echo old | tee dist/app distant")
     session.settings["work_exclude"] = ("dist",)
@@ -100,6 +102,7 @@ def test_tracked_files_that_the_snapshot_omits_are_not_published_as_deleted(sess
     assert session.server.changes() == {"distant"}
 
 
+@pytest.mark.release
 def test_requeue_repeats_the_turn_also_after_a_lost_attempt(session):
     session.run("echo 1 >> app")
     assert session.requeue("echo 2 >> app").turns == 1
@@ -108,6 +111,7 @@ def test_requeue_repeats_the_turn_also_after_a_lost_attempt(session):
     assert (result.attempts, result.turns, lines(session)[9:]) == (2, 1, ["1", "2", "3", "3", "4"])
 
 
+@pytest.mark.release
 def test_detached_head_is_refused_until_the_agent_returns(session):
     session.run("echo 1 > one")
     published = session.run("echo 2 > two").commit
@@ -118,6 +122,7 @@ def test_detached_head_is_refused_until_the_agent_returns(session):
     assert session.server.changes() == {"one", "two", "three"}
 
 
+@pytest.mark.release
 def test_only_a_reset_of_the_sessions_branch_removes_its_commits_and_is_reported(session):
     session.run("echo 1 > one")
     session.run("echo 2 > two")
@@ -127,6 +132,7 @@ def test_only_a_reset_of_the_sessions_branch_removes_its_commits_and_is_reported
     assert session.server.changes() == {"one", "three"}
 
 
+@pytest.mark.release
 def test_rebase_that_resolves_a_conflict_keeps_each_commit_once(session):
     session.run(edit(1, "agent"))
     session.server.on(BRANCH, edit(9, "person"))
@@ -138,6 +144,7 @@ def test_rebase_that_resolves_a_conflict_keeps_each_commit_once(session):
     assert lines(session)[8] == "person", "the copy of a person's commit is protected too"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("style", ["merge", "squash", "rebase"])
 def test_next_turn_starts_from_a_base_that_has_edited_the_merged_lines(session, style):
     session.run(edit(1, "first"))
@@ -159,6 +166,7 @@ def test_amended_copy_of_merged_work_does_not_undo_a_revert(session):
     assert session.server.changes() == {"b"}
 
 
+@pytest.mark.release
 def test_push_after_the_merge_stays_in_the_next_proposal(session):
     merged = session.run("echo 1 > one").commit
     session.run("echo 2 > two")
@@ -168,6 +176,7 @@ def test_push_after_the_merge_stays_in_the_next_proposal(session):
     assert session.server.changes() == {"two", "three"}
 
 
+@pytest.mark.release
 def test_later_work_that_conflicts_with_the_base_is_kept_and_the_remedy_works(session):
     session.run("echo 1 > one")
     session.run(edit(1, "agent"), publish=False)
@@ -204,6 +213,7 @@ def merge_main(edits):
     return f"git merge -q --no-ff --no-commit origin/main 2>&1; {edits}"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("style", ["merge", "squash"])
 def test_restart_keeps_the_edits_in_a_merge_commit(published, style):
     session = published()
@@ -218,6 +228,7 @@ def test_restart_keeps_the_edits_in_a_merge_commit(published, style):
     assert session.server.changes() == {"one", "caller", "unwanted", "two"}
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("fix", ["echo fixed > caller", "git rm -qf caller"])
 def test_agents_rebase_keeps_a_persons_edits_in_a_merge_commit(session, fix):
     session.run(edit(1, "agent"))
@@ -227,6 +238,7 @@ def test_agents_rebase_keeps_a_persons_edits_in_a_merge_commit(session, fix):
     assert (result.warned("were kept", "Fix"), session.server.changes()) == (True, {"app", "caller"})
 
 
+@pytest.mark.release
 def test_merge_commit_that_a_person_pushes_during_a_rebase_is_kept(session):
     session.run(edit(1, "agent"))
     session.server.on("main", "echo old > caller")
@@ -235,6 +247,7 @@ def test_merge_commit_that_a_person_pushes_during_a_rebase_is_kept(session):
     assert session.server.changes() == {"app", "caller"}
 
 
+@pytest.mark.release
 def test_rebase_may_drop_a_merge_commit_without_edits(session):
     session.run(f"{edit(1, 'agent')}; git mv app renamed")
     session.server.on("main", edit(3, "main"))
@@ -243,6 +256,7 @@ def test_rebase_may_drop_a_merge_commit_without_edits(session):
     assert (result.warned("Merge"), session.server.subjects()) == (False, ["Run 1", "Run 2"])
 
 
+@pytest.mark.release
 def test_persons_forced_push_keeps_the_edits_in_the_agents_merge_commit(session):
     session.run("echo 1 > one")
     session.server.on("main", "echo x > later")
@@ -251,6 +265,7 @@ def test_persons_forced_push_keeps_the_edits_in_the_agents_merge_commit(session)
     assert (session.server.changes(), session.server.subjects()) == ({"one", "two"}, ["Reworded", "Run 2"])
 
 
+@pytest.mark.release
 def test_edits_in_a_merge_commit_that_conflict_with_the_base_are_kept(session):
     session.run("echo 1 > one")
     session.server.on("main", "echo old > caller")
@@ -273,6 +288,7 @@ def test_setups_edit_gives_way_to_the_base_and_the_setup_runs_again(published):
     assert session.server.changes() == {"two"}
 
 
+@pytest.mark.release
 def test_lost_checkout_after_a_squash_merge_starts_from_the_base(session):
     session.run("echo 1 > one")
     session.server.merge("squash", delete=True)

@@ -103,6 +103,7 @@ def test_placeholder_is_found_in_a_session_without_stored_secrets(open_site):
     assert ("not cached" in warning, "the secret ANTHROPIC_API_KEY" in warning, workspace.cached) == (True, True, [])
 
 
+@pytest.mark.release
 def test_setup_runs_again_if_anything_that_it_depends_on_has_changed(open_site):
     workspace = Workspace(open_site, "echo > installed")
     assert workspace.start()[1]
@@ -115,6 +116,7 @@ def test_setup_runs_again_if_anything_that_it_depends_on_has_changed(open_site):
     assert workspace.start()[1]
 
 
+@pytest.mark.release
 def test_input_in_a_submodule_counts(open_site, tmp_path):
     workspace = Workspace(open_site, "echo > installed")
     library, server = create_repository(tmp_path / "library", {"lock": b"1\n"}), workspace.server
@@ -208,6 +210,7 @@ def test_setup_that_unlocks_files_runs_in_every_session(open_site, unlock, reaso
         assert (ran, result.warned("was not cached", reason)) == (True, True)
 
 
+@pytest.mark.release
 def test_setup_that_only_configures_a_filter_is_cached_unless_an_earlier_release_has_saved_it(open_site):
     workspace = Workspace(open_site, f"{FILTER}; mkdir lib/node_modules; git fetch -q . HEAD")
     assert (workspace.start()[1], workspace.start()[1]) == (True, False)

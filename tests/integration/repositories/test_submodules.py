@@ -55,6 +55,7 @@ def test_submodule_without_updates_stays_empty(session):
     assert (result.error, result.warned("submodules")) == (None, False)
 
 
+@pytest.mark.release
 def test_moved_submodule_leaves_nothing_behind(session):
     session.server.on(BRANCH, ADD)
     session.run("true", publish=False)
@@ -62,6 +63,7 @@ def test_moved_submodule_leaves_nothing_behind(session):
     assert publish_library(session, "moved") == ["library", "inner"]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("work", "code"),
     [
@@ -77,6 +79,7 @@ def test_removed_submodule_is_deleted_unless_it_has_work(session, work, code):
     assert session.run(f"echo b > b; test {'-e' if code else '! -e'} 'my lib'").code == code
 
 
+@pytest.mark.release
 def test_replaced_submodule_uses_its_new_remote(session):
     session.server.on(BRANCH, ADD)
     session.run("true", publish=False)
@@ -88,6 +91,7 @@ def test_replaced_submodule_uses_its_new_remote(session):
     assert (content, url.rpartition("/")[2]) == ("inner", "inner.git")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["inner", "renamed"])
 def test_replaced_submodule_gets_its_own_submodules_and_their_remotes(session, name):
     root = session.server.path.parent

@@ -153,6 +153,7 @@ def test_idle_timeout_kills_a_silent_program(harness: Bench) -> None:
     assert (result.status, result.error_code, result.tree_empty) == ("timed_out", "idle_timeout", True)
 
 
+@pytest.mark.release
 def test_lease_expiry_kills_the_program(harness: Bench) -> None:
     with pytest.raises(LeaseError):
         harness.turn(harness.open("minimal", deadline_boottime=boottime() + 10), script(["wait"]))

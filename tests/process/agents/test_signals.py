@@ -99,6 +99,7 @@ def test_unreadable_log_falls_back_to_the_screen_or_fails(tmp_path: Path, change
     assert report.wrong_result
 
 
+@pytest.mark.release
 def test_program_that_looks_idle_before_its_reply_gets_more_time(tmp_path: Path) -> None:
     log_prompt = "print(json.dumps({'user': record.pop('user')}), file=open(os.path.expanduser('~/log.jsonl'), 'a'))"
     install(tmp_path, f"{log_prompt}; print('you> ', end='', flush=True); __import__('time').sleep(4); print()")
@@ -123,6 +124,7 @@ def test_log_is_read_in_the_sessions_own_home_or_reported_missing(tmp_path: Path
     assert ("no record of this turn" in str(result.warnings)) == (source == "screen")
 
 
+@pytest.mark.release
 def test_pending_check_delays_only_the_runs_of_its_profile(tmp_path: Path) -> None:
     install(tmp_path)
     data = tmp_path / "d"

@@ -48,6 +48,7 @@ def test_frozen_worker_is_killed_and_says_where_it_was(tmp_path):
     assert "the worker is frozen" in log and "in match_forever" in log
 
 
+@pytest.mark.release
 def test_embedded_worker_only_writes_its_stacks(tmp_path):
     with start_worker(tmp_path, kills=False) as worker:
         print("freeze", file=worker.stdin, flush=True)

@@ -305,6 +305,7 @@ def test_host_loss_fails_spawn_after_cleanup(tmp_path: Path) -> None:
         assert host.live_agent_ids() == ()
 
 
+@pytest.mark.release
 def test_agents_outlive_deadline_without_deadman(workers: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OAH_TESTING_DEADMAN_OFF", "1")
     worker = workers(life=3.0, options=("deadman-off",))

@@ -190,6 +190,7 @@ def test_slash_command_requires_command_flag(harness: Bench, path: Path) -> None
     assert inky.submits[1]["command"]
 
 
+@pytest.mark.release
 def test_write_to_non_reading_agent_times_out(harness: Bench, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     inky = Inky(harness, path)
     inky.turn("[[no-read]]", timeout=0.7)
@@ -215,6 +216,7 @@ def test_write_to_non_reading_agent_times_out(harness: Bench, path: Path, monkey
 # Turn completion
 
 
+@pytest.mark.release
 def test_silence_does_not_end_turn_and_spinner_is_idle(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path)
     begun = time.monotonic()
@@ -225,6 +227,7 @@ def test_silence_does_not_end_turn_and_spinner_is_idle(harness: Bench, path: Pat
     assert result.error_code == TimeoutReason.IDLE
 
 
+@pytest.mark.release
 def test_prompt_like_reply_does_not_end_turn(harness: Bench, path: Path) -> None:
     inky = Inky(harness, path)
     for reply_text in ("> ", "Do you want to proceed?", "? for help", "─" * 60, "esc to interrupt", "$ "):
@@ -429,6 +432,7 @@ def test_unrecognized_countdown_raises_bounded_questions(harness: Bench, path: P
     assert inky.resume(None).output == "answered 2"
 
 
+@pytest.mark.release
 def test_a_policy_answers_without_a_wait(harness: Bench, path: Path) -> None:
     control = HeldTurn()
     control.answers = ["1", "yes"]

@@ -71,6 +71,7 @@ def test_non_reading_writer_does_not_deadlock(harness: Bench) -> None:
     assert harness.host.kill(process.agent_id)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("profile", ["exec", "shell", "inky"])
 def test_flood_completes_in_constant_memory(harness: Bench, profile: str) -> None:
     """`benchmarks.floods` checks that the CPU time is linear."""

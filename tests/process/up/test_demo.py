@@ -11,6 +11,7 @@ import pytest
 pytestmark = [pytest.mark.process, pytest.mark.expensive]
 
 
+@pytest.mark.release
 @pytest.mark.timeout(150)
 def test_the_demo_kills_a_worker_and_every_run_completes(short_tmp: Path) -> None:
     data_dir = short_tmp / "d"

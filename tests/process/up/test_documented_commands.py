@@ -85,6 +85,7 @@ def test_readme_commands_work(up: Up) -> None:
     assert "hello" in Terminal(up).follow("README.md")
 
 
+@pytest.mark.release
 def test_commands_and_sdk_find_the_server_from_a_subdirectory(up: Up) -> None:
     terminal, enter = Terminal(up), "mkdir -p src/app && cd src/app &&"
     assert "shell" in terminal.run(f"{enter} oah agent list")
@@ -93,10 +94,12 @@ def test_commands_and_sdk_find_the_server_from_a_subdirectory(up: Up) -> None:
     assert terminal.run(f"{enter} {completion}") == "plain,codex-headless"
 
 
+@pytest.mark.release
 def test_mailbox_guide_receives_the_urgent_message_first(up: Up) -> None:
     assert Terminal(up).follow("docs/how-to/mailboxes.md").endswith("main is broken")
 
 
+@pytest.mark.release
 def test_child_run_guide_works_inside_a_shell_run(up: Up) -> None:
     terminal = Terminal(up)
     terminal.env["SCRIPT"] = " && ".join(example.command for example in console_examples("docs/how-to/child-runs.md"))

@@ -120,6 +120,7 @@ SCALES = {
 }
 
 
+@pytest.mark.release
 def test_up_restarts_crashed_worker_and_autoscales(start: Start, short_tmp: Path) -> None:
     up = start("--workers", "1..2", "--slots", "1", env=SCALES)
     up.wait_for("ready: ")
@@ -152,6 +153,7 @@ def test_up_restarts_crashed_worker_and_autoscales(start: Start, short_tmp: Path
     assert up.process.wait(30) == 0
 
 
+@pytest.mark.release
 def test_one_server_serves_every_port_restarts_and_starts_jobs_on_demand(start: Start) -> None:
     ports = {"controller": free_port(), "gateway": free_port()}
     env = {"OAH_CONTROLLER__PORT": str(ports["controller"]), "OAH_GATEWAY__PROBE_PORT": str(ports["gateway"])}
@@ -177,6 +179,7 @@ def test_one_server_serves_every_port_restarts_and_starts_jobs_on_demand(start: 
     assert up.process.wait(60) == 0
 
 
+@pytest.mark.release
 def test_the_second_ctrl_c_does_not_wait_for_a_long_run(start: Start) -> None:
     up = start("--workers", "1", env={"OAH_WORKER__DRAIN_GRACE_SECONDS": "300"})
     up.wait_for("ready: ")
@@ -193,6 +196,7 @@ def test_the_second_ctrl_c_does_not_wait_for_a_long_run(start: Start) -> None:
     eventually(lambda: _gone(before), within=15, description="all processes gone, agents too")
 
 
+@pytest.mark.release
 def test_children_end_when_the_parent_is_killed(start: Start) -> None:
     up = start("--workers", "1")
     up.wait_for("ready: ")
@@ -230,6 +234,7 @@ def test_gateway_port_conflict_fails_immediately(short_tmp: Path) -> None:
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.release
 def test_invalid_settings_fail_without_restart(start: Start, short_tmp: Path) -> None:
     up = start("--workers", "0", env={"OAH_DATABASE_URL": "mysql://nonsense"})
     assert up.process.wait(60) == 2
@@ -246,6 +251,7 @@ def run_in_shell(up, command):
         return client.output(run).strip()
 
 
+@pytest.mark.release
 def test_agents_are_found_on_the_users_path(start, tmp_path):
     program = tmp_path / "my-agent"
     program.write_text("#!/bin/sh\necho found\n")
@@ -254,6 +260,7 @@ def test_agents_are_found_on_the_users_path(start, tmp_path):
     assert run_in_shell(up, "my-agent") == "found"
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     "patch",
     ["vars(os).pop('pidfd_open', None)", "def refuse(*_): raise OSError(38, 'no')\nos.pidfd_open = refuse"],
@@ -265,6 +272,7 @@ def test_workers_run_without_pidfd_open(start, tmp_path, patch):
     assert run_in_shell(up, "echo hello") == "hello"
 
 
+@pytest.mark.release
 def test_up_is_not_ready_while_workers_crash(start, tmp_path):
     (tmp_path / "sitecustomize.py").write_text(
         "import os\ndef fail(*_): raise OSError(22, 'no')\nos.pidfd_open = fail\n"

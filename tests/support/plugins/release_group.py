@@ -51,10 +51,11 @@ MOVED = (
     "system/agents/test_rewinds.py::*[codex-direct]",
     # Another test of the same file compares the user's rules with the program alone.
     "system/agents/test_same_as_alone.py::test_own_rules_and_hooks_*",
+    "system/agents/test_same_as_alone.py::test_agent_has_the_tools_*",
     # Delegation keeps one command with a Claude Code lead and Codex children.
     "system/agents/test_delegation.py::*[codex-direct-*",
     "system/agents/test_delegation.py::test_variant_*",
-    "system/agents/test_child_workplace.py::test_variant_*",
+    "system/agents/test_child_workplace.py::*",
     # A plan keeps its conformance cell, and tests/integration/attempts moves an approval to another disk.
     "system/agents/test_sleep.py::test_plan_mode_*",
     # test_continuation.py, test_sleep.py and test_watched_repository.py are the short forms.
@@ -64,13 +65,13 @@ MOVED = (
     # A bound key for Bedrock stays, and test_proxy.py has a gateway's compaction.
     "system/agents/test_providers.py::*",
     "system/agents/test_litellm.py::*",
-    # test_new_colleague.py also starts a session with the preselected fields.
+    # test_console.py keeps sign-in and approvals, and test_quick_start.py a real agent in the console.
     "system/agents/test_laptop_console.py::*",
+    "system/agents/test_new_colleague.py::*",
     # test_repositories.py keeps a replaced line, and tests/integration/attempts has these cases without Gitea.
     "system/test_folded_history.py::*",
-    # Kubernetes keeps the guide.
+    # Kubernetes keeps the guide, and tests/integration/kubernetes has lost pods.
     "system/test_cluster.py::*",
-    # A cluster of several nodes keeps a dead node.
     "system/test_cluster_nodes.py::*",
     # The bus keeps its faults on NATS, and the contract of both transports.
     "system/test_bus_operations.py::*",
@@ -115,7 +116,8 @@ MOVED = (
     "system/test_worker_capabilities.py::*[compose]",
     # test_repository_trial.py restores a setup in a real sandbox.
     "system/test_toolchains.py::*",
-    # A change keeps its journey on Gitea, and tests/unit checks its pace against the limits of the mock.
+    # tests/integration/changes has changes with local git, and tests/unit checks their pace.
+    "system/test_changes.py::*",
     "system/test_change_scale.py::*",
     # A single run that loses its worker stays.
     "system/test_repositories.py::test_batch_*",
@@ -143,12 +145,14 @@ MOVED = (
     "system/test_repositories.py::test_submodules_*[http]",
     "system/test_repositories.py::test_lfs_files_*",
     # `oah exec` keeps its first command, a stored login, the user's rules, the console and a detached task.
+    "system/agents/test_quick_start.py::test_project_keeps_its_agent_*",
     "system/agents/test_quick_start.py::test_yes_approves_*",
     "system/agents/test_quick_start.py::test_wrong_key_*",
     "system/agents/test_quick_start.py::test_codex_home_*",
     "system/agents/test_quick_start.py::test_codex_rules_*",
     "system/agents/test_quick_start.py::test_own_configuration_*",
     "system/agents/test_quick_start.py::test_terminal_shows_a_plan_*",
+    "system/test_private_server.py::test_two_scripts_*",
     "system/test_private_server.py::test_down_stops_*",
     "system/test_private_server.py::test_commands_run_side_*",
     "system/test_private_server.py::test_killed_command_*",
@@ -207,7 +211,8 @@ MOVED = (
     # Redis and PostgreSQL keep their failovers. tests/integration refuses a second deployment on the same prefix.
     "system/test_redis_operation.py::test_second_deployment_*",
     "system/test_postgres_operation.py::test_first_calls_*",
-    # A real deployment keeps its alerts and dashboards.
+    # A real deployment keeps its alerts and dashboards, and tests/model names a broken worker.
+    "system/test_incidents.py::*",
     "system/test_monitoring.py::test_every_dashboard_query_*",
     # tests/integration/recovery replaces workers without a recovery.
     "chaos/test_failure_scenarios.py::test_long_runs_*",
@@ -219,8 +224,6 @@ MOVED = (
     "chaos/test_stores_stopped.py::test_long_redis_outage_*[False]",
     # test_watched_repository.py takes an issue to its merge, and tests/integration/watches has other base branches.
     "system/test_watched_issue.py::*",
-    # tests/integration/changes has the same schedule with local git.
-    "system/test_changes.py::test_schedule_*",
     # test_watched_repository.py keeps a real agent's pull request, check and review. tests/integration has the rules
     # of automatic reviews (test_review_runs.py), holds (test_trusted_branch.py) and lost workers
     # (test_publishing.py).
@@ -250,7 +253,6 @@ KEPT = (
     f"compatibility/test_upgrade_chat.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_losses.py::*[{PREVIOUS}/postgresql]",
     f"compatibility/test_upgrade_requests.py::*[{PREVIOUS}/postgresql]",
-    f"system/test_upgrade.py::test_worktree_that_*[{PREVIOUS}]",
     f"system/test_upgrade.py::test_private_server_*[{PREVIOUS}]",
     f"system/test_upgrade.py::test_rolling_*[{PREVIOUS}-fresh]",
     f"system/test_upgrade.py::test_script_*[{PREVIOUS}-current]",
@@ -290,7 +292,6 @@ KEPT = (
     "system/agents/test_run_endings.py::*[codex-direct:goal]",
     "system/agents/test_providers.py::test_bound_key_*[claude-code-direct-bedrock]",
     "system/test_cluster.py::test_guide_*",
-    "system/test_cluster_nodes.py::test_dead_node_*",
 )
 """Exceptions to `MOVED`."""
 POSTGRES_REPEATS = tuple(

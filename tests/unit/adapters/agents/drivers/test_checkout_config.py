@@ -34,6 +34,7 @@ def test_skill_is_turned_off(tmp_path, plan, name):
     assert "ship/SKILL.md" in str(plan())
 
 
+@pytest.mark.release
 @pytest.mark.expensive
 def test_checkout_whose_skills_cannot_all_be_found_is_refused(tmp_path, plan):
     (tmp_path / ".codex/skills").mkdir(parents=True)
