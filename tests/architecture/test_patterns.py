@@ -47,6 +47,7 @@ def test_check_finds_exponential_and_quadratic_patterns(source):
     assert find_runaway_text(re.compile(source)) is not None
 
 
+@pytest.mark.release
 @pytest.mark.timeout(300)
 def test_every_pattern_takes_linear_time():
     slow, unused = [], {(module, name) for module, names in EXEMPT.items() for name in names}

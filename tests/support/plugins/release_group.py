@@ -1,7 +1,7 @@
 """Select the tests of `make test-release`: the matrices and the long variants.
 
-Every feature, server and program must keep one real journey in `make test-system`. Each comment below names the
-journey that stays there. A pattern matches a test's ID below `tests/`, and `*` is its only wildcard.
+Every feature must keep one real journey in `make test` or the slow and system suites. Each comment below names the
+journey that stays. A pattern matches a test's ID below `tests/`, and `*` is its only wildcard.
 """
 
 import re
@@ -10,12 +10,12 @@ from functools import cache
 from tests.compatibility.versions import PREVIOUS
 
 MOVED = (
-    # The previous release keeps its stored data, its script and a rolling upgrade.
+    # The previous release keeps its stored data, its interface in test_public_surface.py and a rolling upgrade.
     "compatibility/test_upgrade*",
     "system/test_upgrade.py::*",
     # The client's wheel keeps its installation. Other suites have a shared client, the tutorial and the event types.
     "system/test_client_wheel.py::*",
-    "system/test_typescript_client.py::test_generated_stream_*",
+    "system/test_typescript_client.py::*",
     # test_quick_start.py keeps a crash, and tests/integration/cli has the states of interrupted tasks.
     "process/test_parallel_tasks.py::test_tasks_that_a_crash_*",
     # Other suites run these on Valkey. Redis 7, Sentinel and clusters keep the claim contract and their failovers.
@@ -76,7 +76,8 @@ MOVED = (
     # The bus keeps its faults on NATS, and the contract of both transports.
     "system/test_bus_operations.py::*",
     "system/test_bus_chaos.py::*[redis-*",
-    # RocketMQ keeps the journey of its guide, in test_rocketmq_guide.py.
+    # The other two transports stay. RocketMQ needs a download and a Java server.
+    "system/test_rocketmq_guide.py::*",
     "contract/bus/*[rocketmq*",
     "system/test_bus_chaos.py::*[rocketmq-*",
     "system/test_rocketmq.py::*",
@@ -122,8 +123,7 @@ MOVED = (
     # A single run that loses its worker stays.
     "system/test_repositories.py::test_batch_*",
     # Variants of git's rules, which tests/integration/repositories proves with local git. Gitea keeps a journey for
-    # publishing, credentials and submodules with LFS. Lost workers, forks, schedules and the bus keep their journeys
-    # without a forge.
+    # publishing and credentials. Lost workers, forks, schedules and the bus keep their journeys without a forge.
     "system/test_repositories.py::test_fork_publishes_*",
     "system/test_repositories.py::test_bus_request_*",
     "system/test_repositories.py::test_schedule_opens_*",
@@ -142,7 +142,6 @@ MOVED = (
     "system/test_repositories.py::test_a_persons_*",
     "system/test_repositories.py::test_persons_pull_request_*",
     "system/test_repositories.py::test_each_failure_*",
-    "system/test_repositories.py::test_submodules_*[http]",
     "system/test_repositories.py::test_lfs_files_*",
     # `oah exec` keeps its first command, a stored login, the user's rules, the console and a detached task.
     "system/agents/test_quick_start.py::test_project_keeps_its_agent_*",
@@ -232,6 +231,28 @@ MOVED = (
     "system/agents/test_watched_repository.py::test_outsiders_*",
     # tests/integration/attempts erases a conversation from two disks.
     "process/fleet/test_erasure.py::*",
+    # test_console.py and test_console_access.py keep the console.
+    "system/test_console_second_use.py::*",
+    # test_quick_start.py keeps the README's first commands, and test_systemd_units.py has a guide's separate processes.
+    "system/agents/test_readme.py::*",
+    "system/test_procfile.py::*",
+    # test_watched_repository.py keeps a real agent's pull request, and Slack keeps a mention's.
+    "system/agents/test_hand_off.py::*",
+    "system/agents/test_screenshot.py::*",
+    "system/agents/test_slack_pull_request.py::test_correction_*",
+    "system/test_slack_types.py::*",
+    # test_conformance.py keeps a denial, and tests/integration/maintenance has jobs that lose their worker.
+    "system/agents/test_refusal_reason.py::*",
+    "process/fleet/test_jobs_requeue.py::test_bulk_requeue_*",
+    # Each of these files keeps shorter journeys.
+    "process/fleet/test_transfers.py::test_directory_moves_through_snapshots_on_postgresql_and_s3",
+    "system/agents/test_quick_start.py::test_crash_*",
+    "system/agents/test_steering.py::*[codex-direct]",
+    "system/test_foreign_files.py::test_laptop_*",
+    "system/test_postgres_operation.py::test_fleet_migrates_*",
+    "system/test_repositories.py::test_submodules_*",
+    "system/test_repository_trial.py::test_guides_scripts_*",
+    "system/test_routine_operations.py::test_doctor_*",
     # The leak test with busy threads stays.
     "process/terminals/test_terminal_leaks.py::test_thousands_*",
     "process/terminals/test_terminal_leaks.py::test_programs_*",
@@ -255,7 +276,6 @@ KEPT = (
     f"compatibility/test_upgrade_requests.py::*[{PREVIOUS}/postgresql]",
     f"system/test_upgrade.py::test_private_server_*[{PREVIOUS}]",
     f"system/test_upgrade.py::test_rolling_*[{PREVIOUS}-fresh]",
-    f"system/test_upgrade.py::test_script_*[{PREVIOUS}-current]",
     "contract/broker/test_claim.py::*",
     "system/test_client_wheel.py::test_wheel_needs_*",
     "contract/test_blobs.py::test_copy_without_metadata_*[.segments/*",
@@ -287,7 +307,6 @@ KEPT = (
     "system/agents/test_prompt_text.py::*[claude-code-direct]",
     "system/agents/test_prompt_text.py::test_prompt_*[claude-code-headless]",
     "system/agents/test_daily_work.py::*[codex-direct:mcp_server]",
-    "system/agents/test_run_endings.py::*[claude-code-direct:subagent_during_reply]",
     "system/agents/test_run_endings.py::*[claude-code-direct:stray_turn]",
     "system/agents/test_run_endings.py::*[codex-direct:goal]",
     "system/agents/test_providers.py::test_bound_key_*[claude-code-direct-bedrock]",
