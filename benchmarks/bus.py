@@ -23,12 +23,12 @@ from sqlalchemy import Engine, create_engine
 
 from benchmarks.deployment import seconds
 from benchmarks.world import BenchmarkEnv, benchmark_env, cpu_seconds
-from oah.bootstrap.messaging.bus_probe import RELAY_STREAMS
 from oah.bus import Caller, SendItem
 from oah.cli.supervisor.stack import free_port
 from oah.client import Client
 from oah.core.model.messaging.bus import reply_stream
 from oah.errors import Unavailable
+from oah.features.bus.doctor import RELAY_STREAMS
 from oah.services.access.api_keys import create_admin
 from tests.support.harnesses.bus import create_streams, running_broker
 

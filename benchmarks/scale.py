@@ -23,10 +23,10 @@ from benchmarks.simulated_fleet import LANE, LEASE, SLOTS, SimulatedFleet
 from benchmarks.world import BenchmarkEnv, benchmark_env, cpu_seconds
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.dispatch.lane import Lane
+from oah.core.model.forges.labels import REPOSITORY_LABEL
 from oah.core.model.ids import RunId, SessionId
 from oah.core.model.runs.run import RunClass
 from oah.core.model.sessions.session import Session, SessionState
-from oah.core.model.watches.watch import REPOSITORY_LABEL
 from oah.core.policy.runs.children import ChildBounds
 from oah.ports.store.sessions.children import ParentAttempt
 from oah.ports.store.sessions.short_ids import IdKind

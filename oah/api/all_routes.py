@@ -8,22 +8,14 @@ from oah.api.console.site import install_console
 from oah.api.openapi.browser import install_docs
 from oah.api.routes.admin import access, erasures, logins, secrets, usage
 from oah.api.routes.failures import dead_letters, jobs, problems, requeue
-from oah.api.routes.forges import changes, repositories, watches
-from oah.api.routes.messaging import bus, mailbox_subscriptions, mailboxes, messages, session_messages, webhooks
+from oah.api.routes.forges import repositories
+from oah.api.routes.messaging import mailbox_subscriptions, mailboxes, messages, session_messages, webhooks
 from oah.api.routes.operations import activity, fleet, health, pauses, pools, ready_queue, rollouts
-from oah.api.routes.work import (
-    agent_offers,
-    delegation,
-    diffs,
-    events,
-    files,
-    runs,
-    schedules,
-    sessions,
-    steps,
-    submit,
-    terminal,
-)
+from oah.api.routes.work import agent_offers, delegation, diffs, events, files, runs, sessions, steps, submit, terminal
+from oah.features.bus import routes as bus
+from oah.features.changes import routes as changes
+from oah.features.schedules import routes as schedules
+from oah.features.watches import routes as watches
 
 ROUTERS = (
     health.router,

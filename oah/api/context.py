@@ -12,14 +12,16 @@ from oah.core.model.ids import EpochId, WorkerId
 from oah.core.model.sessions.drivers import Drivers
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.sessions.agent_offers import AgentNeeds
+from oah.features.schedules.services.cron_times import CronSimTimes
+from oah.features.watches.services.access import ForgeAccess
 from oah.ports.attach import NullWorkerConnector, WorkerConnector
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.repositories import Forge
 from oah.ports.store.maintenance.jobs import JobQueue, NullJobQueue
-from oah.ports.store.protocol import Store, SubmitLimits
-from oah.ports.store.runs.schedules import CronTimes
+from oah.ports.store.protocol import SubmitLimits
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.access.secrets import WorkspaceSecrets
@@ -27,7 +29,6 @@ from oah.services.access.sign_in import SingleSignOn
 from oah.services.messaging.mailboxes import MailboxService
 from oah.services.runs.children import ChildRunRules
 from oah.services.runs.files import SessionFiles
-from oah.services.watches.access import ForgeAccess
 from oah.services.webhooks import endpoints as webhooks
 from oah.settings import AuthMode
 
@@ -67,7 +68,7 @@ class ApiContext:
     exposition: Callable[[], tuple[bytes, str]]
     mailboxes: MailboxService
     watch: MailboxWatcher
-    times: CronTimes
+    times: CronSimTimes
     lease: timedelta
     auth: AuthMode = AuthMode.KEYS
     sign_on: SingleSignOn | None = None

@@ -12,18 +12,18 @@ from oah.bootstrap.maintenance.jobs import build_job_runners, create_job_queue, 
 from oah.bootstrap.maintenance.retention import declare_retention_duties
 from oah.bootstrap.maintenance.storage_limits import declare_storage_duties
 from oah.bootstrap.messaging.mailboxes import declare_message_duties
-from oah.bootstrap.resources import ProcessResources, open_resources, require_redis_server, run_process
 from oah.bootstrap.scaling.autoscalers import declare_scaling_duties
 from oah.bootstrap.scaling.kubernetes import open_election
-from oah.bootstrap.schedules import declare_schedule_duties
 from oah.bootstrap.startup import build_startup_gate
 from oah.bootstrap.tracing import declare_trace_duties
-from oah.bootstrap.watches import declare_watch_duties
 from oah.controller.config import ControllerConfig, build_controller_config
 from oah.controller.context import ControllerContext, ProbeConfig
 from oah.controller.process import create_controller
 from oah.controller.queue_duties import QueueDuties
+from oah.features.schedules.duties import declare_schedule_duties
+from oah.features.watches.duties import declare_watch_duties
 from oah.ports.store.maintenance.jobs import JobQueue
+from oah.resources.process import ProcessResources, open_resources, require_redis_server, run_process
 from oah.runtime.component import Component
 from oah.runtime.duties import Duty
 from oah.runtime.group import ComponentGroup
@@ -81,7 +81,7 @@ def declare_feature_duties(resources: ProcessResources, rules: ControllerConfig,
 def _build_embedded_relay(resources: ProcessResources) -> Sequence[Component]:
     if not resources.settings.bus.in_controller:
         return []
-    from oah.bootstrap.relay import build_relay
+    from oah.features.bus.process import build_relay
 
     return build_relay(resources)
 

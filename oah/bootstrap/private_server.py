@@ -9,10 +9,10 @@ from collections.abc import Callable
 from datetime import timedelta
 
 from oah.bootstrap.api import build_api_service
-from oah.bootstrap.resources import open_resources
 from oah.core.model.fleet.served_work import ServedWork
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.errors import OahError, Unavailable
+from oah.resources.process import open_resources
 from oah.runtime.gc_tuning import freeze_gc, pause_gc
 from oah.runtime.group import ComponentGroup
 from oah.settings import Settings

@@ -13,8 +13,8 @@ from datetime import timedelta
 from oah.adapters.system.clock import SystemClock
 from oah.bootstrap.api import build_api_service
 from oah.bootstrap.controller import build_controller_service
-from oah.bootstrap.resources import ProcessResources, open_adapters, prepare_process
 from oah.files import descriptors
+from oah.resources.process import ProcessResources, open_adapters, prepare_process
 from oah.runtime.component import Component
 from oah.runtime.gc_tuning import freeze_gc
 from oah.runtime.group import ComponentGroup

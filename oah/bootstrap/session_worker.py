@@ -9,13 +9,13 @@ from typing import Any
 
 from oah.adapters.agents.profiles import load_profiles
 from oah.bootstrap.fleet.endpoint import PrivateEndpoint
-from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.sessions.agent_path import agent_path
 from oah.bootstrap.worker import build_worker, find_unusable_profiles
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.fleet.served_work import ServedWork
 from oah.core.parsing.git_url import URL_SCHEMES
 from oah.core.policy.providers.caller_keys import CallerKeys
+from oah.resources.process import ProcessResources
 from oah.runtime.component import Component
 from oah.runtime.gc_tuning import collect_garbage
 from oah.runtime.loop import Loop

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from oah.bootstrap.resources import ProcessResources
 from oah.errors import Conflict, OahError
+from oah.resources.process import ProcessResources
 from oah.runtime.component import Component
 from oah.runtime.loop import Loop
 from oah.runtime.startup_gate import StartupGate

@@ -7,11 +7,11 @@ import os
 from datetime import timedelta
 
 from oah import __version__
-from oah.bootstrap.resources import ProcessResources
 from oah.controller.config import ControllerConfig
 from oah.core.policy.monitoring.tracing import Sampler, parse_sampler
 from oah.errors import InvalidRequest
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
+from oah.resources.process import ProcessResources
 from oah.runtime.duties import Duty, DutyThread
 from oah.runtime.loop import Backoff
 from oah.services.monitoring.traces import TraceExporter

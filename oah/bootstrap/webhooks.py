@@ -7,10 +7,10 @@ from datetime import timedelta
 from functools import cached_property
 
 from oah import __version__
-from oah.bootstrap.resources import ProcessResources
 from oah.core.policy.isolation import egress
 from oah.core.policy.webhooks import delivery
 from oah.ports.http import HttpFailure, HttpRequest, HttpResponse, HttpSender
+from oah.resources.process import ProcessResources
 from oah.services.webhooks.deliver import DeliverWebhook
 from oah.services.webhooks.endpoints import Limits
 from oah.settings import Settings

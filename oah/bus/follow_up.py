@@ -11,15 +11,15 @@ from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
 
-from oah.adapters.sql.bus.inbox import LOCAL, SqlInbox
-from oah.adapters.sql.bus.unanswered import OverdueRequest, UnansweredMessages
+from oah.bus.brokers.transport import BusTransport
+from oah.bus.frames import Signer, build_expiry, encode_frame, load_envelope, sign_frame, signer_of
+from oah.bus.pacing import PROGRESSED, WAITING
+from oah.bus.sql.inbox import LOCAL, SqlInbox
+from oah.bus.sql.records import Arrival
+from oah.bus.sql.unanswered import OverdueRequest, UnansweredMessages
 from oah.core.model.messaging.bus import BATCH_SIZE, REQUEST_STREAM, Envelope, InboxState, MessageKind
-from oah.core.policy.messaging.bus import Signer, build_expiry, encode_frame, load_envelope, sign_frame, signer_of
 from oah.errors import OahError
-from oah.ports.bus import BusTransport
 from oah.ports.clock import Clock
-from oah.ports.store.messaging.bus import Arrival
-from oah.services.bus.pacing import PROGRESSED, WAITING
 
 ROUND_SECONDS = 20.0
 """Pause between rounds of repeats. A request is first repeated after half of it."""

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
+from oah.bus.brokers.transport import BusTransport
+from oah.bus.consumer import Consumer
+from oah.bus.pacing import IDLE, PROGRESSED
 from oah.errors import Forbidden, Unavailable
-from oah.ports.bus import BusTransport
 from oah.ports.clock import Clock
 from oah.ports.telemetry import Telemetry
 from oah.runtime.loop import Loop
-from oah.services.bus.consumer import Consumer
-from oah.services.bus.pacing import IDLE, PROGRESSED
 
 Step = Callable[[], timedelta]
 MIN_POLL_SECONDS = 0.01

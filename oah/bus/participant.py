@@ -10,24 +10,24 @@ from contextlib import ExitStack, closing, suppress
 from datetime import timedelta
 from typing import ClassVar, Self
 
-from oah.adapters.sql.bus import application
-from oah.adapters.sql.bus.inbox import SqlInbox
-from oah.adapters.sql.bus.operations import BusOperations
-from oah.adapters.sql.bus.outbox import SqlOutbox
 from oah.adapters.system.clock import SystemClock
+from oah.bus.brokers.transport import BusTransport
+from oah.bus.consumer import Consumer, Delivery, Subscription
+from oah.bus.dispatcher import Dispatcher
+from oah.bus.frames import Signer, encode_frame, validate_field
 from oah.bus.loops import ReadLoop, Step, WorkLoop
+from oah.bus.pacing import PROGRESSED, WAITING
 from oah.bus.retry import RetryPolicy
+from oah.bus.sql import application
+from oah.bus.sql.inbox import SqlInbox
+from oah.bus.sql.operations import BusOperations
+from oah.bus.sql.outbox import SqlOutbox
+from oah.bus.sql.records import Arrival, BusStatus, ClaimedBatch, Outgoing, TraceStep
 from oah.bus.transports import list_setup_commands, open_transport, validate_bus_url
 from oah.core.model.messaging.bus import Envelope, to_microseconds
-from oah.core.policy.messaging.bus import Signer, encode_frame, validate_field
 from oah.errors import Conflict, InvalidRequest, Unavailable
-from oah.ports.bus import BusTransport
-from oah.ports.store.messaging.bus import Arrival, BusStatus, ClaimedBatch, Outgoing, TraceStep
 from oah.ports.telemetry import NullTelemetry
 from oah.runtime.group import ComponentGroup
-from oah.services.bus.consumer import Consumer, Delivery, Subscription
-from oah.services.bus.dispatcher import Dispatcher
-from oah.services.bus.pacing import PROGRESSED, WAITING
 
 FLUSH_SECONDS = 5
 

@@ -9,10 +9,10 @@ from collections import deque
 from contextlib import suppress
 from datetime import timedelta
 
+from oah.bus.brokers.transport import BusTransport
+from oah.bus.pacing import WAITING
 from oah.core.model.messaging.bus import BATCH_SIZE, REQUEST_STREAM
 from oah.errors import OahError
-from oah.ports.bus import BusTransport
-from oah.services.bus.pacing import WAITING
 
 
 class ProgressQuestions:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
+from oah.bus.dispatcher import DispatchRules
 from oah.errors import InvalidRequest
 from oah.runtime.loop import Backoff
-from oah.services.bus.dispatcher import DispatchRules
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

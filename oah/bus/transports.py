@@ -7,12 +7,12 @@ from contextlib import closing
 from importlib.util import find_spec
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
-from oah.adapters.redis.bus import RedisBusTransport
 from oah.adapters.redis.factory import open_client
-from oah.adapters.rocketmq.url import ROCKETMQ_SCHEMES, RocketMqUrl
+from oah.bus.brokers.redis import RedisBusTransport
+from oah.bus.brokers.rocketmq.url import ROCKETMQ_SCHEMES, RocketMqUrl
+from oah.bus.brokers.transport import DEFAULT_STREAM_LIMITS, BusTransport, StreamLimits
 from oah.errors import InvalidRequest
 from oah.ports.broker.protocol import BrokerOptions
-from oah.ports.bus import DEFAULT_STREAM_LIMITS, BusTransport, StreamLimits
 
 _NATS_SCHEMES = ("nats", "tls")
 _REDIS_SCHEMES = ("redis", "rediss", "unix", "redis+sentinel", "rediss+sentinel")
@@ -39,11 +39,11 @@ def open_transport(url: str, limits: StreamLimits = DEFAULT_STREAM_LIMITS) -> Bu
     """Create a transport that connects on first use. Raises InvalidRequest."""
     scheme = validate_bus_url(url)
     if scheme in ROCKETMQ_SCHEMES:
-        from oah.adapters.rocketmq.bus import RocketMqBusTransport  # noqa: PLC0415 - an optional dependency
+        from oah.bus.brokers.rocketmq.bus import RocketMqBusTransport  # noqa: PLC0415 - an optional dependency
 
         return RocketMqBusTransport(url)
     if scheme in _NATS_SCHEMES:
-        from oah.adapters.nats.bus import NatsBusTransport  # noqa: PLC0415 - an optional dependency
+        from oah.bus.brokers.nats.bus import NatsBusTransport  # noqa: PLC0415 - an optional dependency
 
         return NatsBusTransport(url, limits)
     address, _, query = url.partition("?")

@@ -26,9 +26,9 @@ from oah.runtime.gc_tuning import pause_gc
 def session_worker_run(ctx: click.Context, /, name: str, lifeline: int) -> None:
     """Serve the pools that the parent names on its pipe, until it closes the pipe."""
     with pause_gc():
-        from oah.bootstrap.resources import open_resources, run_process
         from oah.bootstrap.session_worker import SessionWorker
         from oah.bootstrap.startup import build_startup_gate
+        from oah.resources.process import open_resources, run_process
         from oah.runtime.group import ComponentGroup
         from oah.worker.control.drain import resolve_shutdown_grace
 

@@ -9,7 +9,7 @@ from oah.controller.config import ControllerConfig
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.election import Election
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.runtime.probe import Exposition
 from oah.services.decision_log import DecisionLog

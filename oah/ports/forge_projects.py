@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Protocol
 
-from oah.core.model.watches.forge import (
+from oah.core.model.forges.forge import (
     Attachment,
     Check,
     Comment,
@@ -21,7 +21,7 @@ from oah.core.model.watches.forge import (
     Revision,
     TextRef,
 )
-from oah.core.model.watches.review import FileDiff, LineComment
+from oah.core.model.forges.review import FileDiff, LineComment
 from oah.core.parsing.git_url import GitUrl
 
 

@@ -17,10 +17,10 @@ from dataclasses import dataclass
 
 from oah.client import Client, documents
 from oah.core.model.slack import App, Message, Thread
-from oah.core.policy.slack import posts, wording
-from oah.core.policy.slack.posts import Post
 from oah.errors import OahError, Unavailable
 from oah.slack.gate import Gate
+from oah.slack.rules import posts, wording
+from oah.slack.rules.posts import Post
 from oah.slack.thread_queues import ThreadQueues
 from oah.slack.web_api import SlackApi
 

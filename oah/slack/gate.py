@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from oah.client import Client
 from oah.core.model.slack import App
-from oah.core.policy.slack import posts, wording
-from oah.core.policy.slack.access import AccessRules, find_channel_refusal, find_person_refusal, name_actor
 from oah.errors import Forbidden, OahError, Unauthorized, Unavailable
+from oah.slack.rules import posts, wording
+from oah.slack.rules.access import AccessRules, find_channel_refusal, find_person_refusal, name_actor
 from oah.slack.web_api import SlackApi
 
 

@@ -10,7 +10,7 @@ from datetime import timedelta
 from oah.core.policy.recovery.suspects import is_suspect
 from oah.errors import NotFound
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.worker.state.lease_table import LeaseTable
 
 

@@ -19,7 +19,7 @@ from oah.core.model.sessions.session import SessionState
 from oah.core.model.storage.home import HomeRules, SessionHome
 from oah.errors import OahError, Unavailable
 from oah.ports.homes import Homes
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.worker.state.warm_agents import WarmAgents
 
 log = logging.getLogger(__name__)

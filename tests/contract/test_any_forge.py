@@ -11,8 +11,8 @@ import pytest
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.project_factory import HttpProjects
-from oah.core.model.watches.forge import ItemKind, ItemRef
-from oah.core.model.watches.review import DiffLine, LineComment
+from oah.core.model.forges.forge import ItemKind, ItemRef
+from oah.core.model.forges.review import DiffLine, LineComment
 from tests.support import eventually
 from tests.support.harnesses.scratch_repository import FILE, TEXT, Scratch
 from tests.support.mocks.mock_forge import KINDS, TOKEN, MockForge, serve

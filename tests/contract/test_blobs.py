@@ -10,10 +10,10 @@ from pydantic import ValidationError
 
 from oah.adapters.blobs.directory import DirectoryBlobs
 from oah.adapters.sql.store import open_store
-from oah.bootstrap.blobs import open_blobs
 from oah.cli.main import oah
 from oah.errors import PayloadTooLarge, RequestError, Unavailable
 from oah.ports.blobs import MAX_BYTES
+from oah.resources.blobs import open_blobs
 from oah.settings import Settings
 from tests.support.servers.servers_s3 import BUCKET, CREDENTIALS, object_names, rclone, s3_client, seaweedfs
 

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
+from oah.core.model.forges.forge import ItemKind, ItemRef
 from oah.core.model.runs.run import RunStatus
-from oah.core.model.watches.forge import ItemKind, ItemRef
 from tests.support.harnesses.watch_world import WatchWorld, comments
 from tests.support.mocks.mock_forge import KINDS, MockForge, in_process
 

@@ -8,9 +8,9 @@ from itertools import count
 import pytest
 from sqlalchemy import text
 
-from oah.bootstrap.messaging.bus_probe import RELAY_STREAMS
 from oah.bus import Caller, Runtime
 from oah.core.model.messaging.bus import delivery_stream, reply_stream
+from oah.features.bus.doctor import RELAY_STREAMS
 from tests.support.harnesses.bus import create_streams, open_engine, running_broker, send
 from tests.support.harnesses.bus_chaos import STEPS
 from tests.support.source import ROOT

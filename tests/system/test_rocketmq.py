@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from oah.bootstrap.messaging.bus_probe import RELAY_STREAMS
 from oah.bus import MAX_PAYLOAD_BYTES, Caller, Runtime
+from oah.bus.frames import encode_frame
 from oah.bus.transports import list_setup_commands, open_transport
-from oah.core.policy.messaging.bus import encode_frame
 from oah.errors import Forbidden, Unavailable
+from oah.features.bus.doctor import RELAY_STREAMS
 from tests.support.harnesses.bus import create_streams, make_envelope, open_engine, running_broker, send
 from tests.support.harnesses.terminals import pass_time
 from tests.support.servers.rocketmq.server import Cluster, RocketMqBus

@@ -9,8 +9,8 @@ import jsonschema_rs
 import pytest
 
 from oah.adapters.forge.pull_requests import HttpForge
-from oah.core.model.watches.forge import ItemKind, ItemRef
-from oah.core.model.watches.review import DiffLine, LineComment
+from oah.core.model.forges.forge import ItemKind, ItemRef
+from oah.core.model.forges.review import DiffLine, LineComment
 from oah.core.parsing.git_url import parse_git_url
 from tests.support.checks.github_description import load_description, load_graphql_schema
 from tests.support.mocks.mock_forge import FINE_GRAINED, TOKEN, MockForge, connect, in_process

@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Hashable, Mapping
 from datetime import UTC, datetime
 
-from oah.core.model.watches.forge import Quota
+from oah.core.model.forges.forge import Quota
 from oah.core.parsing.retry_after import parse_http_date
 
 _PREFIXES = ("x-ratelimit-", "ratelimit-")

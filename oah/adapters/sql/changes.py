@@ -22,8 +22,8 @@ from oah.core.model.changes.change import Change, Member, MemberKey, PendingFiri
 from oah.core.model.fields import RUN_SHAPE, SESSION_SHAPE
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.providers.usage import Usage
+from oah.core.model.runs.overlap import Overlap
 from oah.core.model.runs.report import usage_from_dict
-from oah.core.model.runs.schedule import Overlap
 from oah.core.model.sessions.session import Session
 from oah.core.model.stored import Shape
 from oah.core.policy.changes.pacing import RequestKind, Window, reserve

@@ -12,8 +12,8 @@ from oah.api.schemas.results import diff_document, usage_document
 from oah.core import documents
 from oah.core.model.changes.change import Change, Report
 from oah.core.model.changes.task import PullRequestRecord, Task, TaskState
+from oah.core.model.forges.labels import read_pull_request_number
 from oah.core.model.providers.usage import sum_usage
-from oah.core.model.watches.watch import read_pull_request_number
 
 _MAX_QUESTION_CHARACTERS = 500
 

@@ -19,7 +19,8 @@ from oah.core.model.ids import EpochId, RunId, SessionId
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import AcceptedRun, Store
+from oah.ports.store.protocol import AcceptedRun
+from oah.ports.store.store import Store
 from oah.runtime.component import ThreadComponent
 from oah.services.runs.submit import enqueue_accepted
 

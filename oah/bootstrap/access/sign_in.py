@@ -9,7 +9,7 @@ from oah.core.model.access.person import AccessRule
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.errors import InvalidRequest
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.services.access.sign_in import SingleSignOn
 from oah.settings import AuthMode, Settings
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from oah.bootstrap.resources import ProcessResources
 from oah.controller.config import ControllerConfig
+from oah.resources.process import ProcessResources
 from oah.runtime.duties import GAUGES, UPKEEP, Duty
 from oah.services.fleet.rollouts import RolloutRunner
 from oah.services.monitoring.gauges import PoolGauges, QueueGauges

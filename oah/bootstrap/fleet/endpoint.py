@@ -9,8 +9,8 @@ from typing import Any
 
 from oah.adapters.agents.terminal.live_view import LiveViewRegistry
 from oah.adapters.websocket.server import open_server
-from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.storage.workdir import build_host_directories
+from oah.resources.process import ProcessResources
 from oah.runtime.listeners import format_address
 from oah.runtime.probe import ProbeRoutes
 from oah.worker.attach.files import FileServer

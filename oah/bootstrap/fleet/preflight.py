@@ -11,12 +11,12 @@ from pathlib import Path
 from oah.adapters.agents.host_client.client import PtyHostClient
 from oah.adapters.blobs.retrying import RetryingBlobs, StartingBlobs
 from oah.adapters.system.clock import SystemClock
-from oah.bootstrap.blobs import open_blobs
-from oah.bootstrap.resources import ProcessResources
 from oah.ports.blobs import Blobs
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.ports.telemetry import NullTelemetry, Telemetry
 from oah.ports.terminal import AgentHost
+from oah.resources.blobs import open_blobs
+from oah.resources.process import ProcessResources
 from oah.settings import Settings
 from oah.worker.key_check import KeyCheck
 from oah.worker.preflight import Preflight, check_blobs

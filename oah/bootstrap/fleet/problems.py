@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from oah.bootstrap.resources import ProcessResources
 from oah.controller.config import ControllerConfig
+from oah.resources.process import ProcessResources
 from oah.runtime.duties import GAUGES, Duty
 from oah.services.monitoring.problems import ProblemGauges, list_problems
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.runtime.duties import Duty, DutyThread
 from oah.runtime.loop import Backoff
 

@@ -7,10 +7,10 @@ from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta
 
 from oah.adapters.system.clock import SystemClock
-from oah.bootstrap.blobs import open_blobs
-from oah.bootstrap.resources import ProcessResources, open_broker, open_database
 from oah.controller.config import ControllerConfig, build_retention_rules
 from oah.ports.telemetry import NullTelemetry
+from oah.resources.blobs import open_blobs
+from oah.resources.process import ProcessResources, open_broker, open_database
 from oah.runtime.duties import UPKEEP, Duty, DutyThread
 from oah.services.maintenance.dead_letter_sweep import DeadLetterEvictor, PoisonSweep
 from oah.services.maintenance.erasure import Eraser

@@ -9,13 +9,13 @@ from typing import Any
 
 from oah.adapters.processes.state_file import PoolStateFile
 from oah.adapters.processes.target import ProcessTarget
-from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.scaling.kubernetes import apply_pool_overrides, build_kubernetes_target
 from oah.controller.config import ControllerConfig
 from oah.core.model.fleet.drain import AtDeadline, DrainOptions
 from oah.core.policy.scaling import scale_down, sizing
 from oah.errors import InvalidRequest
 from oah.ports.store.fleet.scaling import ScaleTarget
+from oah.resources.process import ProcessResources
 from oah.runtime.duties import Duty, DutyThread
 from oah.services.monitoring.pool_load import PoolLoadReader
 from oah.services.scaling.autoscaler import Autoscaler, ScaleRules, SingleUsePool

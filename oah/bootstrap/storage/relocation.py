@@ -9,13 +9,13 @@ from oah.adapters.agents.profiles import read_catalogue
 from oah.adapters.git.worktree_links import relink_worktree
 from oah.adapters.homes.config import HomeDirectories
 from oah.adapters.homes.repairs import relocate_home, relocate_references
-from oah.bootstrap.resources import open_database
 from oah.bootstrap.storage.homes import build_home_directories
 from oah.core.dialogue.config.home_and_limits import parse_home_rules
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.home import HomeMode, HomeRules
 from oah.core.model.storage.path_moves import PathMoves
+from oah.resources.process import open_database
 from oah.settings import Settings
 
 

@@ -6,7 +6,7 @@ from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.websocket.files import RemoteDirectory
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import WorkerRegistry
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.services.runs.files import SessionFiles
 
 

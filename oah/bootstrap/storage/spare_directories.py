@@ -10,10 +10,10 @@ from oah.adapters.homes.spare_directories import LocalSpareDirectories, SpareLim
 from oah.adapters.homes.spare_storage import SpareStorage, locate_spares
 from oah.adapters.system.host_stats import read_disk_usage
 from oah.bootstrap.isolation.sandbox import build_sandbox, find_isolation_gap
-from oah.bootstrap.resources import ProcessResources
 from oah.bootstrap.storage.homes import build_home_directories
 from oah.bootstrap.storage.workdir import build_checkouts
 from oah.core.policy.storage import spare_directories as policy
+from oah.resources.process import ProcessResources
 from oah.settings import Settings
 
 

@@ -11,8 +11,8 @@ from oah.core.parsing.masking import mask_text
 from oah.errors import OahError
 
 if TYPE_CHECKING:
+    from oah.bus.sql.records import BusStatus
     from oah.core import documents
-    from oah.ports.store.messaging.bus import BusStatus
     from oah.settings import Settings
 
 UNDELIVERED_SECONDS = 300
@@ -48,7 +48,7 @@ def check_bus_status(status: documents.BusStatus) -> Iterator[Finding]:
 
 def examine_bus(settings: Settings, status: documents.BusStatus) -> Iterator[Finding]:
     """Check the stored messages and the access to the bus broker."""
-    from oah.bootstrap.messaging.bus_probe import probe_bus_broker
+    from oah.features.bus.doctor import probe_bus_broker
 
     yield from check_bus_status(status)
     try:

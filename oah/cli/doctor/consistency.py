@@ -17,7 +17,7 @@ from oah.core.policy.recovery.ready_faults import FAULT_DESCRIPTIONS, Fault
 
 if TYPE_CHECKING:
     from oah.ports.broker.protocol import Broker
-    from oah.ports.store.protocol import Store
+    from oah.ports.store.store import Store
 
 _MAX_LISTED = 5
 

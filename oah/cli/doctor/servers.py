@@ -9,7 +9,7 @@ from oah.cli.doctor.findings import Finding, fail, ok, warn
 
 if TYPE_CHECKING:
     from oah.ports.broker.protocol import Broker
-    from oah.ports.store.protocol import Store
+    from oah.ports.store.store import Store
 
 OLD_SNAPSHOT_SECONDS = 60
 OLD_SNAPSHOT_TRANSACTIONS = 10_000

@@ -8,9 +8,9 @@ import socket
 import sys
 from pathlib import Path
 
-from oah.bootstrap.isolation.hardening import hide_process
 from oah.cli.supervisor.private_process import serve
 from oah.cli.supervisor.worker_process import lock_free_name
+from oah.resources.hardening import hide_process
 from oah.settings.loading import load
 
 

@@ -7,7 +7,7 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import Field
 
-from oah.core.model.watches.review import MAX_RULES_CHARACTERS, RULES_FILE
+from oah.core.model.forges.review import MAX_RULES_CHARACTERS, RULES_FILE
 from oah.core.specs.base import Body, Number, Restricted
 from oah.core.specs.repository import SecretName
 from oah.core.specs.session import SessionSpec

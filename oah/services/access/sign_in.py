@@ -25,7 +25,7 @@ from oah.core.policy.access.sign_in import highest_scope, match_rules, read_pers
 from oah.errors import Forbidden, InvalidRequest, NotFound, Unauthorized, Unavailable
 from oah.ports.clock import Clock, Ids
 from oah.ports.identity import AuthorizationRequest, IdentityProvider
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.services.access import api_keys, logins
 
 TERMINAL_CODE_LIFETIME = timedelta(minutes=10)

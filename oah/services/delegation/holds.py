@@ -12,7 +12,8 @@ from oah.core.policy.delegation.waits import is_held
 from oah.core.policy.monitoring.wait_reasons import WaitReason
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import RunFence, Store
+from oah.ports.store.protocol import RunFence
+from oah.ports.store.store import Store
 from oah.services.monitoring.wait_reasons import get_wait_reasons, read_dispatch_state
 
 _CHECK_SECONDS = 5

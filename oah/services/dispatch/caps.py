@@ -19,7 +19,8 @@ from oah.core.model.ids import EpochId, SessionId
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, GroupCap, WorkspaceLimit
 from oah.ports.store.dispatch.pauses import PauseStore
-from oah.ports.store.protocol import AccessStore, Store
+from oah.ports.store.protocol import AccessStore
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 
 

@@ -44,8 +44,8 @@ from oah.ports.store.protocol import (
     StartClaim,
     StartedRun,
     StartReply,
-    Store,
 )
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.services.dispatch import caps
 from oah.services.dispatch.host_affinity import HostAffinity

@@ -16,7 +16,7 @@ from oah.core.model.ids import WorkspaceId
 from oah.errors import LeaseError, OahError, Unavailable
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.maintenance.jobs import Job, JobFence, JobQueue, JobState, JobStore
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)

@@ -16,7 +16,8 @@ from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.messaging.agent_messages import AgentMessageSweepResult, WakeResult
 from oah.ports.store.messaging.mailboxes import SendReceipt
-from oah.ports.store.protocol import AcceptedRun, Store
+from oah.ports.store.protocol import AcceptedRun
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.runs.submit import enqueue_accepted

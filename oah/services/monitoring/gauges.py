@@ -15,7 +15,7 @@ from oah.core.policy.monitoring.quantiles import merge_histograms, quantile
 from oah.core.policy.monitoring.wait_reasons import WaitCode
 from oah.ports.broker.protocol import Broker, BrokerQueueStats
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.services.monitoring.adaptive_cache import AdaptiveCache
 from oah.services.monitoring.pool_load import PoolLoadReader, PoolView

@@ -12,7 +12,7 @@ from oah.errors import NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
 from oah.ports.store.fleet.scaling import DecisionFilter, ScaleDecision, ScalingStore
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.services.monitoring.pool_load import BrokerSnapshot, PoolLoadReader, PoolView
 
 MAX_DECISIONS_SHOWN = 8

@@ -12,7 +12,7 @@ from oah.core.policy.recovery import clock_jumps
 from oah.errors import Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.services.decision_log import DecisionLog
 

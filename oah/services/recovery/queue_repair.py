@@ -20,7 +20,8 @@ from oah.core.policy.recovery.ready_faults import Fault, OwnershipView
 from oah.errors import InvalidRequest, NotFound
 from oah.ports.broker.protocol import Broker, LeaseView
 from oah.ports.broker.ready_sets import ALL_WORKSPACES, EntryConsistency, ReadyEntry, ReadySet
-from oah.ports.store.protocol import OwnerRow, OwnerStore, QueuedSession, RecoveryStore, Store
+from oah.ports.store.protocol import OwnerRow, OwnerStore, QueuedSession, RecoveryStore
+from oah.ports.store.store import Store
 from oah.services.dispatch.placement import SessionPlacement
 
 RECHECK_DELAY_SECONDS = 2.0

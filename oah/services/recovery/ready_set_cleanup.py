@@ -14,7 +14,7 @@ from datetime import timedelta
 from oah.core.policy.recovery.ready_faults import LEADER_ONLY_FAULTS
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.services.decision_log import DecisionLog
 from oah.services.recovery.queue_repair import PAGE, RECHECK_DELAY_SECONDS, QueueRepair, ScanPhase, UnconfirmedScan

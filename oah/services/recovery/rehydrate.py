@@ -13,7 +13,8 @@ from datetime import timedelta
 
 from oah.core.model.ids import EpochId, RunId, SessionId
 from oah.ports.broker.protocol import EnqueueRequest
-from oah.ports.store.protocol import QueuedSession, Store
+from oah.ports.store.protocol import QueuedSession
+from oah.ports.store.store import Store
 from oah.services.decision_log import DecisionLog
 from oah.services.dispatch import caps
 from oah.services.dispatch.placement import SessionPlacement

@@ -20,8 +20,9 @@ from oah.core.specs.run import RunSpec
 from oah.core.specs.session import SessionSpec
 from oah.errors import NotFound
 from oah.ports.clock import Clock, Ids
-from oah.ports.store.protocol import RunFence, RunStore, Store
+from oah.ports.store.protocol import RunFence, RunStore
 from oah.ports.store.sessions.children import ParentAttempt
+from oah.ports.store.store import Store
 from oah.services.repositories.definitions import read_repository
 from oah.services.runs import sessions
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from oah.core.model.runs.event import Event
 from oah.core.model.runs.run import Run, RunStatus
 from oah.core.policy.runs.earlier_messages import has_messages, list_earlier_messages, list_messages_before_question
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 
 _EVENT_PAGE = 500
 

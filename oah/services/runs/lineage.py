@@ -10,7 +10,7 @@ from oah.core.model.sessions.session import Session
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.delegation.inheritance import limit_to_ancestors
 from oah.errors import NotFound
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 
 
 def read_parent_session(store: Store, child: Session, creator: RunId) -> Session:

@@ -21,7 +21,7 @@ from oah.core.policy.access import admission
 from oah.core.policy.sessions.history import History, find_rewind_target, trace_history
 from oah.errors import Conflict, InvalidRequest, LeaseError, NotFound, Unavailable
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.ports.store.types import Idempotency, Rewound
 from oah.services.dispatch.placement import SessionPlacement
 from oah.services.runs.files import SessionFiles

@@ -19,8 +19,8 @@ from oah.core.policy.access import admission
 from oah.errors import Conflict, InDoubt, InvalidRequest, Unavailable
 from oah.ports.broker.protocol import Broker
 from oah.ports.store.fleet.commands import InputDelivery
-from oah.ports.store.protocol import Store
 from oah.ports.store.runs.steps import NewStep, RunCaller, RunUpdateResult
+from oah.ports.store.store import Store
 from oah.services.runs import steer
 
 MAX_NAME_BYTES = 200

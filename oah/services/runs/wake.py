@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from oah.core.model.ids import EpochId
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.services.dispatch.placement import SessionPlacement, force_ready_if_unheld
 
 _BATCH_SIZE = 200

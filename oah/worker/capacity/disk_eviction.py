@@ -22,7 +22,7 @@ from oah.errors import NotFound, Unavailable
 from oah.ports.clock import Clock
 from oah.ports.homes import Homes
 from oah.ports.spare_directories import SpareDirectories
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 
 log = logging.getLogger(__name__)

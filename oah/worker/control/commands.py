@@ -11,7 +11,7 @@ from oah.core.model.ids import WorkerId
 from oah.errors import Unavailable
 from oah.ports.resources import ResourceMonitor
 from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.worker.capacity.container_guard import warn_active_runs
 from oah.worker.control.cordons import CordonState
 from oah.worker.control.drain import DrainController

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from oah.core.model.fleet.cordon import Cordon
 from oah.ports.clock import Clock
 from oah.ports.store.fleet.commands import PERSISTENT_CORDON_KEY, WorkerCommand
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 
 log = logging.getLogger(__name__)
 

@@ -18,7 +18,8 @@ from oah.ports.broker.protocol import BindRequest, Broker
 from oah.ports.clock import Clock
 from oah.ports.homes import Homes
 from oah.ports.store.access.audit import AuditFilter
-from oah.ports.store.protocol import RunFence, Store
+from oah.ports.store.protocol import RunFence
+from oah.ports.store.store import Store
 from oah.ports.store.types import RunFilter
 from oah.worker.capacity.slots import Slots
 from oah.worker.rules import ProfileRules, WorkerRules

@@ -14,7 +14,7 @@ from oah.core.model.ids import WorkerId
 from oah.core.model.runs.run import ReadyClass
 from oah.core.policy.fleet.rollout import RELEASED_RUN_WAIT, awaits_restart
 from oah.ports.broker.protocol import Broker
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.worker.lane_selection import LaneSelection
 
 

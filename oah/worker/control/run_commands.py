@@ -8,7 +8,8 @@ from datetime import timedelta
 from oah.core.model.ids import ClaimToken, SessionId
 from oah.ports.clock import Clock
 from oah.ports.store.fleet.commands import CommandKind, WorkerCommand
-from oah.ports.store.protocol import RunTransitionResult, Store
+from oah.ports.store.protocol import RunTransitionResult
+from oah.ports.store.store import Store
 from oah.runtime.threads import start_thread
 from oah.worker.capacity.slots import Slots
 from oah.worker.control.steering import SteeringHandler

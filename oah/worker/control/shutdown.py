@@ -19,7 +19,7 @@ from oah.core.model.ids import WorkerId
 from oah.errors import OahError
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.ports.terminal import AgentHost
 from oah.runtime.component import Component
 from oah.runtime.threads import start_thread

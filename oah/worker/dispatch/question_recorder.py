@@ -11,8 +11,9 @@ from datetime import timedelta
 from oah.core.model.ids import SessionId
 from oah.errors import RequestError
 from oah.ports.agent import Agent
-from oah.ports.store.protocol import RunFence, Store
+from oah.ports.store.protocol import RunFence
 from oah.ports.store.runs.questions import NewQuestion
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.services.dispatch.settle import SettledSession, SettleRuns
 from oah.worker.rules import ProfileRules

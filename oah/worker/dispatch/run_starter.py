@@ -16,8 +16,9 @@ from oah.errors import EpochMismatch, InDoubt, Unavailable
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker, ClaimedSession, FreeRequest, TargetPlacement
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import RunFence, StartClaim, StartedRun, StartReply, Store
+from oah.ports.store.protocol import RunFence, StartClaim, StartedRun, StartReply
 from oah.ports.store.runs.questions import ResumedAnswer
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.runtime.loop import STORE_BACKOFF
 from oah.services.dispatch.host_affinity import HostAffinity

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from oah.ports.secrets import Secrets
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.worker.dispatch.settler import Settler
 from oah.worker.execution.attempt import Attempt, AttemptServices
 from oah.worker.execution.turn_control import AttemptControl

@@ -19,7 +19,8 @@ from oah.core.model.runs.hook import Hook, HookSubject, HookTrigger
 from oah.core.model.runs.run import Outcome, RunStatus
 from oah.errors import OahError, Unavailable
 from oah.ports.hooks import HookCaller, HookResult
-from oah.ports.store.protocol import RunTransitionResult, Store
+from oah.ports.store.protocol import RunTransitionResult
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.runtime.threads import start_thread
 from oah.worker.rules import ProfileRules

@@ -21,7 +21,8 @@ from oah.core.policy.isolation.hosts import Endpoint, HostLimits, Hosts
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.errors import AgentError, NotFound
 from oah.ports.proxy import Proxy
-from oah.ports.store.protocol import StartedRun, Store
+from oah.ports.store.protocol import StartedRun
+from oah.ports.store.store import Store
 from oah.services.repositories.definitions import read_repository
 from oah.services.runs.lineage import read_parent_session
 from oah.worker.execution.provider_access import ProxiedEnvironment

@@ -32,7 +32,8 @@ from oah.ports.clock import Clock, Ids
 from oah.ports.outcome_spool import OutcomeSpool
 from oah.ports.proxy import Proxy, Ticket, TicketOffice, format_placeholder
 from oah.ports.secrets import ResolvedSecret, Secrets
-from oah.ports.store.protocol import RunFence, StartedRun, Store
+from oah.ports.store.protocol import RunFence, StartedRun
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.worker.execution.secrets import Variables
 from oah.worker.execution.tool_access import ToolAccess

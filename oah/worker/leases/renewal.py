@@ -17,7 +17,8 @@ from oah.errors import EpochMismatch, LeaseError, Unavailable
 from oah.ports.broker.epochs import EpochSource
 from oah.ports.broker.protocol import Broker, HeldLease, RenewalStatus, RenewReply, RestoreRequest
 from oah.ports.clock import Clock
-from oah.ports.store.protocol import StopRequest, Store
+from oah.ports.store.protocol import StopRequest
+from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.ports.terminal import AgentHost
 from oah.worker.rules import WorkerRules

@@ -4,17 +4,17 @@ from itertools import pairwise
 
 import pytest
 
-from oah.adapters.sql.bus.application import ApplicationDatabase
-from oah.adapters.sql.bus.inbox import SqlInbox
-from oah.adapters.sql.bus.outbox import SqlOutbox
-from oah.adapters.sql.bus.unanswered import UnansweredMessages
 from oah.bus import Caller, ResponseStatus, RetryPolicy
+from oah.bus.brokers.transport import StreamState
+from oah.bus.consumer import Delivery
+from oah.bus.dispatcher import Dispatcher
 from oah.bus.follow_up import FollowUp
-from oah.core.policy.messaging.bus import build_response, decode_frame, encode_frame
-from oah.ports.bus import StreamState
+from oah.bus.frames import build_response, decode_frame, encode_frame
+from oah.bus.sql.application import ApplicationDatabase
+from oah.bus.sql.inbox import SqlInbox
+from oah.bus.sql.outbox import SqlOutbox
+from oah.bus.sql.unanswered import UnansweredMessages
 from oah.ports.telemetry import NullTelemetry
-from oah.services.bus.consumer import Delivery
-from oah.services.bus.dispatcher import Dispatcher
 from tests.support.clock import ManualClock
 from tests.support.harnesses.bus import make_envelope, open_engine, send
 

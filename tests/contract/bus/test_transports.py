@@ -9,13 +9,13 @@ from datetime import timedelta
 
 import pytest
 
-from oah.bootstrap.messaging.bus_url import resolve_bus_url
 from oah.bus import MAX_PAYLOAD_BYTES
+from oah.bus.brokers.transport import StreamLimits
+from oah.bus.frames import encode_frame
 from oah.bus.transports import open_transport
 from oah.cli.supervisor.stack import free_port
-from oah.core.policy.messaging.bus import encode_frame
 from oah.errors import OahError, Unavailable
-from oah.ports.bus import StreamLimits
+from oah.features.bus.config import resolve_bus_url
 from oah.settings import Settings
 from tests.support.harnesses.bus import BROKERS, create_streams, make_envelope, running_broker
 from tests.support.source import ROOT
@@ -176,7 +176,7 @@ def test_documented_permissions_confine_a_caller(kind, tmp_path, monkeypatch):
             publish(shop, "req", b"request")
             shop.acknowledge(shop.read([own], LONG)[0])
             assert (peek(relay, "req"), peek(relay, own)) == ([b"secret", b"request"], [])
-            monkeypatch.setattr("oah.adapters.nats.bus.TIMEOUT_SECONDS", 1)  # NATS never answers a denied request.
+            monkeypatch.setattr("oah.bus.brokers.nats.bus.TIMEOUT_SECONDS", 1)  # NATS never answers a denied request.
             for name in foreign:
                 with pytest.raises(OahError):
                     peek(shop, name)

@@ -10,9 +10,9 @@ import pytest
 
 from oah.bootstrap.controller import declare_feature_duties
 from oah.bootstrap.maintenance.jobs import create_job_queue
-from oah.bootstrap.resources import open_adapters
 from oah.controller.process import create_controller
 from oah.controller.queue_duties import QueueDuties
+from oah.resources.process import open_adapters
 from oah.runtime.duties import Duty
 from oah.runtime.group import ComponentGroup
 from oah.settings import Settings

@@ -14,8 +14,8 @@ from oah.adapters.git.diffs import MAX_UNTRACKED_BYTES, GitChanges
 from oah.adapters.git.worktree import GitWorktrees
 from oah.adapters.homes.cleanup import DirectoryCleanup
 from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.bootstrap.isolation.hardening import secure_data_dir
 from oah.core.parsing.patch import split_patch
+from oah.resources.hardening import secure_data_dir
 from oah.settings import Settings
 from tests.support.samples.git_repos import create_repository, git
 

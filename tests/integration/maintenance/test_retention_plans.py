@@ -19,7 +19,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.maintenance.retention import RetentionKind
 from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.ports.store.types import RunFilter
 from tests.support.checks.query_plans import nodes, pages, touched
 

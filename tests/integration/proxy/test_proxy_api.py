@@ -5,9 +5,9 @@ from contextlib import closing
 import pytest
 from click.testing import CliRunner
 
-from oah.bootstrap.resources import load_admission_rules
 from oah.cli.main import oah
 from oah.errors import AgentError, Forbidden, InvalidRequest
+from oah.resources.process import load_admission_rules
 from oah.settings import Settings
 from tests.support.harnesses.api import deploy
 from tests.support.servers.servers_redis import FakeServer

@@ -7,8 +7,8 @@ import pytest
 
 from oah.adapters.sql.store import open_store
 from oah.core.model.dispatch.lane import Lane
+from oah.core.model.forges.labels import REPOSITORY_LABEL
 from oah.core.model.sessions.session import Session, SessionState
-from oah.core.model.watches.watch import REPOSITORY_LABEL
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.specs.session import SessionSpec
 from oah.errors import RequestError

@@ -17,7 +17,8 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.ids import ClaimToken, RunId, SessionId, WorkerId
 from oah.core.model.runs.run import Outcome, RunStatus
 from oah.errors import InDoubt, InvalidRequest, Unavailable
-from oah.ports.store.protocol import NothingEligible, Settlement, StartedRun, Store
+from oah.ports.store.protocol import NothingEligible, Settlement, StartedRun
+from oah.ports.store.store import Store
 from tests.support import eventually
 from tests.support.harnesses.store_driver import EPOCH, StoreDriver, accepted, fence_of
 from tests.support.servers.proxy_sql import AtCommit, CommitProxy, commit_proxy

@@ -3,12 +3,12 @@
 import pytest
 
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
+from oah.core.model.forges.forge import ItemKind, ItemRef
 from oah.core.model.providers.usage import ReviewCounts
 from oah.core.model.runs.run import RunClass, RunStatus
 from oah.core.model.sessions.session import SessionState
-from oah.core.model.watches.forge import ItemKind, ItemRef
-from oah.core.policy.watches.texts import REVIEWS_STOPPED
 from oah.errors import InvalidRequest
+from oah.features.watches.rules.texts import REVIEWS_STOPPED
 from tests.support.harnesses.watch_world import REVIEWER, comments, start_pull_request
 from tests.support.mocks.mock_forge import KINDS, line_comments, resolve
 from tests.support.mocks.mock_repository import DIFF

@@ -2,8 +2,8 @@
 
 import pytest
 
+from oah.core.model.forges.labels import read_released_commit
 from oah.core.model.repositories.repository import Checkout, HeldCommit
-from oah.core.model.watches.watch import read_released_commit
 from oah.core.options import NEEDS_RELEASE
 from tests.support.harnesses.watch_world import comments, start_issue
 

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from oah.core.model.forges.labels import is_explicit
 from oah.core.model.repositories.repository import Approval
 from oah.core.model.runs.report import DiffSummary, RunReport
 from oah.core.model.runs.run import Outcome, RunStatus
-from oah.core.model.watches.watch import is_explicit
 from oah.core.specs.run import RunSpec
 from oah.ports.store.protocol import Settlement
 from oah.services.runs import submit

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from oah.core.model.runs.step import StepKind
-from oah.core.policy.watches.prompts import THREAD_FILE
+from oah.features.watches.rules.prompts import THREAD_FILE
 from tests.support.harnesses.watch_world import comments, start_issue, start_pull_request
 from tests.support.mocks.mock_forge import FINE_GRAINED, KINDS
 

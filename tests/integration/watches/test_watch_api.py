@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from oah.bootstrap.resources import load_admission_rules
 from oah.cli.doctor.watches import check_watch, examine_watches
 from oah.cli.main import oah
 from oah.errors import NotFound, RequestError
+from oah.resources.process import load_admission_rules
 from oah.settings import Settings
 from tests.support.clock import ManualClock
 from tests.support.harnesses.api import deploy

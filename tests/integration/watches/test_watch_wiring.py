@@ -6,12 +6,12 @@ from datetime import timedelta
 
 from oah.bootstrap.controller import build_controller
 from oah.bootstrap.maintenance.jobs import create_job_queue
-from oah.bootstrap.resources import load_admission_rules, open_adapters
-from oah.bootstrap.watches import build_forge_access
 from oah.core.specs.watch import WatchSpec
+from oah.features.watches.duties import build_forge_access
+from oah.features.watches.services.definitions import WatchService
+from oah.resources.process import load_admission_rules, open_adapters
 from oah.runtime.group import ComponentGroup
 from oah.runtime.leadership import Leadership
-from oah.services.watches.definitions import WatchService
 from oah.settings import Settings
 from tests.support import eventually
 from tests.support.mocks.mock_forge import TOKEN, MockForge, serve

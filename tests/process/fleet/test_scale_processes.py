@@ -14,12 +14,12 @@ from oah.adapters.processes.state_file import PoolStateFile
 from oah.adapters.processes.target import ProcessTarget
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
-from oah.bootstrap.resources import open_broker, open_database
 from oah.cli.supervisor.worker_pool import LocalWorkerPool
 from oah.core.model.fleet.drain import DrainOptions
 from oah.core.policy.scaling import sizing
 from oah.ports.store.fleet.scaling import DecisionFilter, ScaleOutcome
 from oah.ports.telemetry import NullTelemetry
+from oah.resources.process import open_broker, open_database
 from oah.services.monitoring.pool_load import PoolLoadReader
 from oah.services.scaling.autoscaler import Autoscaler, ScaleRules
 from oah.settings import Settings

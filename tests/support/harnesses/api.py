@@ -15,7 +15,6 @@ from typing import Any
 import httpx
 
 from oah.adapters.blobs.directory import DirectoryBlobs
-from oah.adapters.cron.times import CronSimTimes
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.project_factory import HttpProjects
 from oah.adapters.forge.pull_requests import HttpForge
@@ -37,13 +36,14 @@ from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.access.allowance import HeldRequest
 from oah.errors import AtCapacity, OverAllowance, Unavailable
+from oah.features.schedules.services.cron_times import CronSimTimes
+from oah.features.watches.services.access import ForgeAccess
 from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
 from oah.runtime.group_commit import GroupCommit
 from oah.runtime.mailbox_watcher import MailboxWatcher
 from oah.services.access import api_keys, workspaces
 from oah.services.access.secrets import WorkspaceSecrets
 from oah.services.messaging.mailboxes import MailboxService, MailRules
-from oah.services.watches.access import ForgeAccess
 from tests.support import eventually
 from tests.support.checks.response_checker import ResponseChecker
 from tests.support.mocks.null_ports import NullSecrets

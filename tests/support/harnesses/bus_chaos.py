@@ -16,12 +16,12 @@ import threading
 from contextlib import closing, suppress
 from pathlib import Path
 
-from oah.adapters.sql.bus.inbox import SqlInbox
-from oah.adapters.sql.bus.outbox import SqlOutbox
-from oah.adapters.sql.bus.repository import BusRepository
-from oah.bootstrap.relay import run_relay
 from oah.bus import Caller, RetryPolicy, Runtime
+from oah.bus.sql.inbox import SqlInbox
+from oah.bus.sql.outbox import SqlOutbox
 from oah.bus.transports import open_transport
+from oah.features.bus.process import run_relay
+from oah.features.bus.sql.repository import BusRepository
 from oah.settings import Settings
 from tests.support.harnesses.bus import open_engine
 

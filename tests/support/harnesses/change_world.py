@@ -10,11 +10,11 @@ from dataclasses import replace
 from click.testing import CliRunner
 
 from oah.adapters.forge.pull_requests import HttpForge
-from oah.bootstrap.schedules import build_scheduler
-from oah.bootstrap.watches import build_watch_poller
 from oah.cli.main import oah
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.maintenance.retention import RetentionKind, RetentionRules
+from oah.features.schedules.duties import build_scheduler
+from oah.features.watches.duties import build_watch_poller
 from oah.services.maintenance.retention import RetentionPruner
 from tests.support import eventually
 from tests.support.agents.scripted_agent import failure

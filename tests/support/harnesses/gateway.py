@@ -19,7 +19,7 @@ from oah.gateway.config import GatewayConfig
 from oah.gateway.mailboxes.async_service import AsyncMailboxService
 from oah.gateway.server import GatewayServer, bind, tls_context
 from oah.gateway.server_state import ServerState
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from oah.runtime.group import ComponentGroup
 from oah.runtime.loop import Loop
 from oah.runtime.mailbox_watcher import HINT_GONE, MailboxWatcher

@@ -12,7 +12,7 @@ from oah.core.model.ids import MailboxId, MessageId, WorkspaceId
 from oah.core.model.messaging.message import Message, Priority
 from oah.errors import RequestError
 from oah.ports.store.messaging.mailboxes import LeasedMessage, NewMailbox, NewMessage, SendReceipt, Watermarks
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from tests.support.harnesses.store_driver import RawDatabase
 
 SECOND = timedelta(seconds=1)

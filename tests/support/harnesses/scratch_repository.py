@@ -6,7 +6,7 @@ import uuid
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.pull_requests import HttpForge
-from oah.core.model.watches.forge import ItemKind, ItemRef
+from oah.core.model.forges.forge import ItemKind, ItemRef
 from oah.core.parsing.git_url import parse_git_url
 from oah.errors import AgentError
 

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 import httpx
 
 from oah.client import Client
-from oah.core.policy.slack.access import AccessRules
 from oah.slack.bridge import Bridge, BridgeConfig
+from oah.slack.rules.access import AccessRules
 from tests.support.mocks.mock_slack import APP_TOKEN, BOT_TOKEN, CHANNEL, MockSlack
 from tests.support.waiting import eventually
 

@@ -6,6 +6,10 @@ from dataclasses import replace
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
 from oah.bus import RetryPolicy
+from oah.bus.brokers.transport import StreamEntry, StreamState
+from oah.bus.consumer import Consumer, Subscription
+from oah.bus.dispatcher import Dispatcher
+from oah.bus.frames import Signer, encode_frame, load_envelope, split_entry
 from oah.core.model.messaging.bus import (
     AGENTS,
     RELAY,
@@ -15,15 +19,11 @@ from oah.core.model.messaging.bus import (
     reply_stream,
 )
 from oah.core.policy.access.admission import AdmissionRules
-from oah.core.policy.messaging.bus import Signer, encode_frame, load_envelope, split_entry
-from oah.ports.bus import StreamEntry, StreamState
+from oah.features.bus.services.agent_runtime import AgentRuntime
+from oah.features.bus.services.authorization import BatchAuthorizer
+from oah.features.bus.services.relay import Relay
 from oah.ports.store.types import SubmitLimits
 from oah.ports.telemetry import NullTelemetry
-from oah.services.bus.agent_runtime import AgentRuntime
-from oah.services.bus.authorization import BatchAuthorizer
-from oah.services.bus.consumer import Consumer, Subscription
-from oah.services.bus.dispatcher import Dispatcher
-from oah.services.bus.relay import Relay
 from oah.services.maintenance.erasure import Eraser
 from tests.support.checks import markers
 from tests.support.harnesses.bus import make_envelope

@@ -35,9 +35,9 @@ from oah.ports.store.protocol import (
     StartClaim,
     StartedRun,
     StartReply,
-    Store,
     SubmitLimits,
 )
+from oah.ports.store.store import Store
 
 EPOCH = EpochId("epoch-1")
 LANE = Lane("default", "shell")

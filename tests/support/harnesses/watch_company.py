@@ -9,8 +9,8 @@ import random
 import sqlite3
 from contextlib import closing
 
+from oah.core.model.forges.forge import ItemKind, ItemRef
 from oah.core.model.runs.run import RunStatus
-from oah.core.model.watches.forge import ItemKind, ItemRef
 from tests.support.harnesses.watch_world import comments, start_pull_request
 from tests.support.mocks.github_limits import HOUR, Limits
 from tests.support.mocks.mock_forge import APP_ID

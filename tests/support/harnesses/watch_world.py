@@ -17,17 +17,17 @@ from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.model.runs.step import StepKind, StepOutcome, StepReport
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.specs.watch import WatchSpec
+from oah.features.watches.services.access import ForgeAccess
+from oah.features.watches.services.definitions import WatchService
+from oah.features.watches.services.facts import SessionReader
+from oah.features.watches.services.poller import WatchPoller
+from oah.features.watches.services.reconciler import ThreadReconciler
+from oah.features.watches.services.sessions import WatchedSessions
+from oah.features.watches.services.setbacks import Setbacks
 from oah.ports.store.access.secrets import EncryptedSecret
 from oah.ports.store.protocol import OutputChunk, RunFence, RunFilter, Settlement, StartClaim, StartedRun, SubmitLimits
 from oah.ports.store.runs.results import AgentStep
 from oah.services.monitoring.wait_reasons import DispatchState
-from oah.services.watches.access import ForgeAccess
-from oah.services.watches.definitions import WatchService
-from oah.services.watches.facts import SessionReader
-from oah.services.watches.poller import WatchPoller
-from oah.services.watches.reconciler import ThreadReconciler
-from oah.services.watches.sessions import WatchedSessions
-from oah.services.watches.setbacks import Setbacks
 from tests.support.mocks.mock_forge import TOKEN, open_projects
 
 EPOCH, WORKER = EpochId("epoch-1"), WorkerId("w1.0123456789abcdef0123456789abcdef")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, get_type_hints
 
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 
 PORTS: dict[str, type] = {
     name: get_type_hints(member.fget)["return"] for name, member in vars(Store).items() if isinstance(member, property)

@@ -1,9 +1,9 @@
 """One post of each kind that the Slack bridge writes."""
 
 from oah.core.model.runs.question import Choice, DialogKind, Question
-from oah.core.policy.slack import posts
-from oah.core.policy.slack.wording import Ahead
 from oah.errors import InvalidRequest
+from oah.slack.rules import posts
+from oah.slack.rules.wording import Ahead
 
 CONSOLE = "https://oah.example"
 ORIGIN = {"channel": "C1", "thread": "1.0", "user": "U1", "ts": "1.0"}

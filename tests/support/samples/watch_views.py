@@ -3,10 +3,10 @@
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from oah.core.model.watches.forge import Check, Comment, Item, ItemKind, ItemRef, Labelling, Person
-from oah.core.model.watches.watch import SessionFacts, Thread
-from oah.core.policy.watches.decision import decide
-from oah.core.policy.watches.view import Record, ThreadView
+from oah.core.model.forges.forge import Check, Comment, Item, ItemKind, ItemRef, Labelling, Person
+from oah.features.watches.model import SessionFacts, Thread
+from oah.features.watches.rules.decision import decide
+from oah.features.watches.rules.view import Record, ThreadView
 
 SINCE = datetime(2026, 1, 1, tzinfo=UTC)
 NOW = SINCE + timedelta(hours=1)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from oah.adapters.mock_model import MockModel, Response
-from oah.core.policy.slack.access import AccessRules
+from oah.slack.rules.access import AccessRules
 from oah.testing.fleet import Fleet
 from tests.support import eventually
 from tests.support.agents import real_agents

@@ -13,10 +13,10 @@ import pytest
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.project_factory import HttpProjects
 from oah.adapters.mock_model import Response, mock_model
-from oah.core.model.watches.forge import Attachment, ItemKind, ItemRef
+from oah.core.model.forges.forge import Attachment, ItemKind, ItemRef
 from oah.core.parsing.forge_text import defuse, visible_text
 from oah.core.parsing.git_url import parse_git_url
-from oah.core.policy.watches.prompts import name_attachment
+from oah.features.watches.rules.prompts import name_attachment
 from tests.support import eventually
 from tests.support.agents import real_agents
 from tests.support.harnesses.separate_disks import fleet_with_separate_disks

@@ -12,7 +12,7 @@ from typing import Any
 from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import checked, name_place, parse_time
 from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_latest, read_person, read_revision
-from oah.core.model.watches.forge import (
+from oah.core.model.forges.forge import (
     Attachment,
     Check,
     Comment,
@@ -24,8 +24,8 @@ from oah.core.model.watches.forge import (
     PullSummary,
     Revision,
 )
-from oah.core.model.watches.review import FileDiff, LineComment
-from oah.core.model.watches.watch import LABEL, MARKER_START
+from oah.core.model.forges.labels import LABEL, MARKER_START
+from oah.core.model.forges.review import FileDiff, LineComment
 from oah.core.parsing.patch import split_patch
 from oah.errors import AgentError
 

@@ -15,7 +15,7 @@ from oah.adapters.forge.client import ForgeRefusal, parse_json
 from oah.adapters.forge.projects.api import ProjectApi, checked, name_place, parse_time
 from oah.adapters.forge.projects.github_checks import list_jobs
 from oah.adapters.forge.projects.hub import HubProject, read_labelling, read_latest, read_revision
-from oah.core.model.watches.forge import (
+from oah.core.model.forges.forge import (
     Attachment,
     Check,
     Comment,
@@ -29,7 +29,7 @@ from oah.core.model.watches.forge import (
     Revision,
     TextRef,
 )
-from oah.core.model.watches.review import FileDiff, LineComment
+from oah.core.model.forges.review import FileDiff, LineComment
 from oah.errors import AgentError
 
 _FILE = r"(?:assets/(?:\d+/)?(?P<image>[0-9a-f-]{36})|files/\d+/(?P<file>[\w%+-][\w%+.-]*))"

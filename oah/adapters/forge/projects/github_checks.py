@@ -18,7 +18,7 @@ from urllib.parse import quote
 
 from oah.adapters.forge.client import ForgeRefusal
 from oah.adapters.forge.projects.api import ProjectApi, name_place, parse_time
-from oah.core.model.watches.forge import Check
+from oah.core.model.forges.forge import Check
 
 _ACTIONS = "github-actions"
 _MAX_ANNOTATIONS = 100

@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Literal
 from urllib.parse import quote
 
 from oah.adapters.forge.projects.api import ProjectApi, checked, format_time, parse_time, read_edit_time
-from oah.core.model.watches.forge import (
+from oah.core.model.forges.forge import (
     Attachment,
     Check,
     Comment,
@@ -24,8 +24,8 @@ from oah.core.model.watches.forge import (
     Revision,
     TextRef,
 )
-from oah.core.model.watches.review import FileDiff
-from oah.core.model.watches.watch import LABEL, LABEL_COLOR, LABEL_DESCRIPTION
+from oah.core.model.forges.labels import LABEL, LABEL_COLOR, LABEL_DESCRIPTION
+from oah.core.model.forges.review import FileDiff
 
 _STATES: Mapping[str, Literal["pending", "failed"]] = {"pending": "pending", "failure": "failed", "error": "failed"}
 

@@ -11,8 +11,8 @@ from oah.adapters.sql.db.rows import SESSION_COLUMNS, session_from_row
 from oah.adapters.sql.db.transaction import pick_columns
 from oah.adapters.sql.schema.runs import sessions
 from oah.adapters.sql.schema.watches import watch_threads, watches
+from oah.core.model.forges.labels import read_issue_number
 from oah.core.model.ids import SessionId
-from oah.core.model.watches.watch import read_issue_number
 
 _WORK_TEXTS: Mapping[str, Any] = {"approved": None, "orders": [], "omissions": [], "outbox": []}
 """The issue's approved text, a writer's answers, and the comments that wait to be posted."""

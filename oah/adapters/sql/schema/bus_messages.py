@@ -6,9 +6,24 @@ microseconds since the Unix epoch.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from sqlalchemy import BigInteger, Column, Index, Integer, LargeBinary, MetaData, Table, Text, text
+from sqlalchemy import (
+    BigInteger,
+    Column,
+    Connection,
+    Index,
+    Integer,
+    LargeBinary,
+    MetaData,
+    Table,
+    Text,
+    text,
+    update,
+)
+
+from oah.core.model.messaging.bus import OutboxState
 
 UNSENT = text("state IN ('PENDING', 'DISPATCHING', 'RETRY_SCHEDULED')")
 UNCONFIRMED = text("state = 'ACKED' AND finished_at IS NULL")
@@ -95,3 +110,12 @@ def _define_message_table(metadata: MetaData, name: str, *columns: Column[Any]) 
 def _add_partial_index(table: Table, name: str, where: Any, *columns: str) -> None:
     keys = (table.c[column] for column in ("owner", *columns))
     Index(f"ix_{table.name}_{name}", *keys, postgresql_where=where, sqlite_where=where)
+
+
+DEAD_LETTER_PREFIX = "bus:"
+
+
+def reset_dead_rows(connection: Connection, outbox: Table, *conditions: Any) -> Sequence[Any]:
+    """Return matching DLQ rows to PENDING with a new retry budget."""
+    reset = update(outbox).where(DEAD, *conditions).values(state=OutboxState.PENDING, attempts=0, finished_at=None)
+    return connection.execute(reset.returning(outbox.c.seq, outbox.c.correlation_id)).all()

@@ -17,7 +17,7 @@ from oah.errors import NotFound
 from oah.runtime.gc_tuning import pause_gc
 
 if TYPE_CHECKING:
-    from oah.adapters.sql.bus.operations import BusOperations
+    from oah.bus.sql.operations import BusOperations
 
 _TRACE_FIELDS = ("at", "role", "box", "kind", "state", "target", "attempts", "duplicates", "error_code")
 _database_option = click.option(
@@ -100,8 +100,8 @@ def setup(connection: Connection, /, *, as_json: bool) -> None:
     The broker is the one in OAH_BUS__URL, and only RocketMQ needs any. An application gets its own commands from
     setup_commands() of its Caller or Runtime.
     """
-    from oah.bootstrap.messaging.bus_probe import PROBE_STREAM, RELAY_STREAMS
     from oah.bus.transports import list_setup_commands
+    from oah.features.bus.doctor import PROBE_STREAM, RELAY_STREAMS
 
     url = connection.settings.bus.url
     commands = list_setup_commands(url.get_secret_value(), [*RELAY_STREAMS, PROBE_STREAM]) if url else []
@@ -119,13 +119,13 @@ def relay_run(ctx: click.Context, /) -> None:
     """Run the relay, which turns bus requests into runs."""
     with pause_gc():
         settings = load_server_settings()
-        from oah.bootstrap.relay import run_relay
+        from oah.features.bus.process import run_relay
 
         ctx.exit(run_relay(settings))
 
 
 def _open(url: str) -> BusOperations:
-    from oah.adapters.sql.bus.application import ApplicationDatabase
-    from oah.adapters.sql.bus.operations import BusOperations
+    from oah.bus.sql.application import ApplicationDatabase
+    from oah.bus.sql.operations import BusOperations
 
     return BusOperations(ApplicationDatabase.from_url(url))

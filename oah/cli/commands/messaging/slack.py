@@ -76,8 +76,8 @@ def run(connection: Connection, /, *, check: bool, **options: Any) -> None:
 def _build_config(
     settings: Settings, url: str, *, channels: Sequence[str], users: Sequence[str], anyone: bool, max_cost: float | None
 ) -> BridgeConfig:
-    from oah.core.policy.slack.access import AccessRules
     from oah.slack.bridge import BridgeConfig
+    from oah.slack.rules.access import AccessRules
 
     if anyone and users:
         raise click.UsageError("--anyone and --user cannot be combined")

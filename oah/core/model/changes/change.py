@@ -18,7 +18,7 @@ from typing import Any, Literal, cast
 
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage
-from oah.core.model.runs.schedule import Overlap
+from oah.core.model.runs.overlap import Overlap
 from oah.core.model.sessions.session import Session
 from oah.core.options import CHANGE, SessionOptions
 

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 
+from oah.core.model.forges.labels import REPOSITORY_LABEL
 from oah.core.model.runs.report import RunReport
 from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import is_checkpoint_key
 from oah.core.model.storage.home import EMPTY_SNAPSHOT
-from oah.core.model.watches.watch import REPOSITORY_LABEL
 
 REF_FILES = (".git/HEAD", ".git/packed-refs", ".git/refs/", ".git/logs/refs/heads/")
 """The path prefixes of the files that `has_other_commits` needs."""

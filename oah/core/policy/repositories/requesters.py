@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from oah.core.model.access.actor import is_person, split_key_actor
-from oah.core.model.watches.watch import read_requester
+from oah.core.model.forges.labels import read_requester
 from oah.core.parsing.forge_text import one_line, span
 
 _MAX_NAME_CHARACTERS = 254

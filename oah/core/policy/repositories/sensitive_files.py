@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 
+from oah.core.model.forges.review import RULES_FILE
 from oah.core.model.repositories.environment_file import FILE_NAME
 from oah.core.model.repositories.repository import HeldCommit
-from oah.core.model.watches.review import RULES_FILE
 from oah.core.parsing.git_glob import matches_glob
 from oah.core.policy.repositories.publishing import name_files
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from oah.core.model.forges.labels import REPOSITORY_LABEL
 from oah.core.model.sessions.project_config import ConfigSource
 from oah.core.model.sessions.session import Session
-from oah.core.model.watches.watch import REPOSITORY_LABEL
 from oah.core.options import ProjectConfig, SessionOptions
 from oah.errors import Forbidden, InvalidRequest
 

@@ -9,7 +9,7 @@ from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import WorkspaceId
 from oah.errors import LeaseError, NotFound
 from oah.ports.store.maintenance.jobs import JobFence, JobItem, JobState
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from tests.support.harnesses.store_driver import StoreDriver
 
 LONG = timedelta(minutes=1)

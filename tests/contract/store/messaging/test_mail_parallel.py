@@ -11,7 +11,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.messaging.message import Priority
 from oah.ports.store.messaging.mailboxes import SendReceipt, Watermarks
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from tests.support.harnesses.mail_driver import MINUTE, MailDriver
 from tests.support.waiting import eventually
 

@@ -11,7 +11,7 @@ from oah.adapters.sql.store import open_store
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import WorkspaceId
 from oah.errors import LimitReached
-from oah.ports.store.protocol import Store
+from oah.ports.store.store import Store
 from tests.support.harnesses.mail_driver import MINUTE, SECOND, MailDriver
 from tests.support.harnesses.store_driver import StoreDriver
 

@@ -10,8 +10,9 @@ from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.model.storage.checkpoint import Continuation
 from oah.core.model.storage.home import HomeMode, SessionHome
 from oah.core.model.storage.session_file import Upload
-from oah.ports.store.protocol import RetryPlan, Settlement, Store
+from oah.ports.store.protocol import RetryPlan, Settlement
 from oah.ports.store.runs.resume_state import OpenedAgent
+from oah.ports.store.store import Store
 from tests.support.harnesses.store_driver import StoreDriver, fence_of
 
 HOME = SessionHome(mode=HomeMode.LOCAL, host="h1", place="p1", cwd="/w")

@@ -25,8 +25,8 @@ from oah.ports.store.protocol import (
     SessionOnOtherHost,
     Settlement,
     StartReply,
-    Store,
 )
+from oah.ports.store.store import Store
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.home_cleanup import HomeCleanup
 from tests.support.harnesses.retention import age, age_all, prune

@@ -6,12 +6,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from oah.core.model.dispatch.lane import Lane
+from oah.core.model.forges.labels import REPOSITORY_LABEL
 from oah.core.model.repositories.repository import Publication
 from oah.core.model.runs.report import DiffSummary, RunReport
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.storage.artifact import snapshot_name
 from oah.core.model.storage.home import EMPTY_SNAPSHOT, HomeMode, SessionHome, Worktree
-from oah.core.model.watches.watch import REPOSITORY_LABEL
 from oah.core.policy.maintenance import idle_sessions as policy
 from oah.core.policy.maintenance.idle_sessions import clone_has_hidden_work
 

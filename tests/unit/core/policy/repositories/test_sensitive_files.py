@@ -2,8 +2,8 @@
 
 import pytest
 
+from oah.core.model.forges.review import RULES_FILE
 from oah.core.model.repositories.repository import HeldCommit
-from oah.core.model.watches.review import RULES_FILE
 from oah.core.parsing.text import reveal_controls
 from oah.core.policy.repositories.sensitive_files import add_to_status, describe_hold, must_wait, select_sensitive
 from tests.support.samples.git_repos import create_repository, git

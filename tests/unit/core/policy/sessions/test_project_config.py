@@ -6,10 +6,10 @@ import pytest
 
 from oah.core.dialogue.trusted_config import MAX_INSTRUCTIONS_BYTES, BranchReader, add_permissions
 from oah.core.model.dispatch.lane import Lane
+from oah.core.model.forges.labels import REPOSITORY_LABEL
 from oah.core.model.sessions.project_config import ProjectFile
 from oah.core.model.sessions.session import Session, SessionState
 from oah.core.model.sessions.settings_layout import SettingsLayout
-from oah.core.model.watches.watch import REPOSITORY_LABEL
 from oah.core.policy.sessions.project_config import add_watch_default, choose_source, inherit_source, require_source
 from oah.errors import Forbidden, InvalidRequest
 from tests.support.samples.watch_views import NOW

@@ -1,0 +1,1 @@
+"""The brokers that can carry the event bus."""

@@ -1,0 +1,1 @@
+"""Optional features. Only `oah.bootstrap.features` and the commands import them."""

@@ -1,0 +1,1 @@
+"""Connect the event bus to the sessions, runs and dead letters in OAH's own database."""

@@ -1,0 +1,1 @@
+"""Start one prompt or script in many repositories, and act on the results."""

@@ -1,0 +1,1 @@
+"""Decide what a start or an action does in each repository."""

@@ -1,0 +1,1 @@
+"""Start changes and carry out their actions."""

@@ -1,0 +1,1 @@
+"""Decide what a due schedule does, and when one is a problem."""

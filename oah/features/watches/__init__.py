@@ -1,0 +1,1 @@
+"""Watched repositories, whose issues, pull requests and comments start runs."""
