@@ -1,8 +1,10 @@
-"""List every router of the API."""
+"""List the routers of the base, and install the API's routes."""
 
 from __future__ import annotations
 
-from fastapi import FastAPI
+from collections.abc import Sequence
+
+from fastapi import APIRouter, FastAPI
 
 from oah.api.console.site import install_console
 from oah.api.openapi.browser import install_docs
@@ -12,12 +14,8 @@ from oah.api.routes.forges import repositories
 from oah.api.routes.messaging import mailbox_subscriptions, mailboxes, messages, session_messages, webhooks
 from oah.api.routes.operations import activity, fleet, health, pauses, pools, ready_queue, rollouts
 from oah.api.routes.work import agent_offers, delegation, diffs, events, files, runs, sessions, steps, submit, terminal
-from oah.features.bus import routes as bus
-from oah.features.changes import routes as changes
-from oah.features.schedules import routes as schedules
-from oah.features.watches import routes as watches
 
-ROUTERS = (
+BASE_ROUTERS = (
     health.router,
     sessions.router,
     erasures.router,
@@ -42,11 +40,7 @@ ROUTERS = (
     logins.router,
     secrets.router,
     repositories.router,
-    watches.router,
-    changes.router,
     jobs.router,
-    schedules.router,
-    bus.router,
     webhooks.router,
     dead_letters.router,
     mailboxes.router,
@@ -58,11 +52,10 @@ ROUTERS = (
 BUSIEST = (submit.router, requeue.router, runs.router)
 
 
-def install_routes(app: FastAPI, version: str) -> None:
+def install_routes(app: FastAPI, routers: Sequence[APIRouter], version: str) -> None:
     """Install all routes, the documentation and the console."""
     # Routes are tried in order, and `include_router` would match each request twice.
-    routers = sorted(ROUTERS, key=lambda router: router not in BUSIEST)
-    app.router.routes = [route for router in routers for route in router.routes]
-    install_docs(app, ROUTERS, version)
-    app.include_router(watches.webhook_router)
+    ordered = sorted(routers, key=lambda router: router not in BUSIEST)
+    app.router.routes = [route for router in ordered for route in router.routes]
+    install_docs(app, routers, version)
     install_console(app)

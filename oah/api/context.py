@@ -12,12 +12,12 @@ from oah.core.model.ids import EpochId, WorkerId
 from oah.core.model.sessions.drivers import Drivers
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.sessions.agent_offers import AgentNeeds
-from oah.features.schedules.services.cron_times import CronSimTimes
-from oah.features.watches.services.access import ForgeAccess
 from oah.ports.attach import NullWorkerConnector, WorkerConnector
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
+from oah.ports.features import FeatureMaintenance
+from oah.ports.forge_projects import Projects
 from oah.ports.repositories import Forge
 from oah.ports.store.maintenance.jobs import JobQueue, NullJobQueue
 from oah.ports.store.protocol import SubmitLimits
@@ -59,7 +59,9 @@ class ApiContext:
     blobs: Blobs
     files: SessionFiles
     secrets: WorkspaceSecrets
-    forges: ForgeAccess
+    projects: Projects
+    forge_urls: tuple[str, ...]
+    """The URL prefixes of the forges that this process may contact."""
     pull_requests: Forge
     epoch: Callable[[], EpochId | None]
     recommended_agents: tuple[Drivers, ...] = ()
@@ -68,7 +70,7 @@ class ApiContext:
     exposition: Callable[[], tuple[bytes, str]]
     mailboxes: MailboxService
     watch: MailboxWatcher
-    times: CronSimTimes
+    features: Sequence[FeatureMaintenance]
     lease: timedelta
     auth: AuthMode = AuthMode.KEYS
     sign_on: SingleSignOn | None = None

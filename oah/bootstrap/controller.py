@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import timedelta
 
+from oah.bootstrap import features
 from oah.bootstrap.fleet.duties import declare_fleet_duties
 from oah.bootstrap.fleet.problems import declare_problem_duties
 from oah.bootstrap.maintenance.indexes import declare_index_duties
@@ -20,8 +21,6 @@ from oah.controller.config import ControllerConfig, build_controller_config
 from oah.controller.context import ControllerContext, ProbeConfig
 from oah.controller.process import create_controller
 from oah.controller.queue_duties import QueueDuties
-from oah.features.schedules.duties import declare_schedule_duties
-from oah.features.watches.duties import declare_watch_duties
 from oah.ports.store.maintenance.jobs import JobQueue
 from oah.resources.process import ProcessResources, open_resources, require_redis_server, run_process
 from oah.runtime.component import Component
@@ -58,7 +57,7 @@ def build_controller(
     queue = QueueDuties(context)
     duties = [*queue.declare(), *declare_feature_duties(resources, rules, jobs)]
     job_runners = build_job_runners(resources, jobs, on_demand=jobs_on_demand)
-    return [*job_runners, *_build_embedded_relay(resources), *create_controller(context, queue, duties)]
+    return [*job_runners, *features.build_feature_components(resources), *create_controller(context, queue, duties)]
 
 
 def declare_feature_duties(resources: ProcessResources, rules: ControllerConfig, jobs: JobQueue) -> list[Duty]:
@@ -71,19 +70,10 @@ def declare_feature_duties(resources: ProcessResources, rules: ControllerConfig,
         *declare_retention_duties(resources, rules),
         *declare_index_duties(resources.store),
         *declare_storage_duties(resources, rules),
-        *declare_schedule_duties(resources, rules),
-        *declare_watch_duties(resources, rules),
+        *features.declare_feature_duties(resources, rules),
         *declare_scaling_duties(resources, rules),
         *declare_trace_duties(resources, rules),
     ]
-
-
-def _build_embedded_relay(resources: ProcessResources) -> Sequence[Component]:
-    if not resources.settings.bus.in_controller:
-        return []
-    from oah.features.bus.process import build_relay
-
-    return build_relay(resources)
 
 
 def run_controller(settings: Settings) -> int:

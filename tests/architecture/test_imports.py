@@ -32,6 +32,12 @@ PLANTED = {
     ),
     "ports/planted.py": ("import threading\n", "ports import only"),
     "runtime/planted.py": ("import prometheus_client\n", "prometheus_client is imported only by"),
+    "controller/planted.py": ("import oah.bus\n", "the base reaches no feature"),
+    "bootstrap/planted.py": ("import oah.features.bus.routes\n", "only bootstrap/features.py"),
+    "features/watches/services/planted.py": ("import oah.features.changes.routes\n", "every feature is listed"),
+    "features/schedules/helpers.py": ("", "a feature has only the standard modules"),
+    "features/bus/services/planted.py": ("import threading\n", "a feature's services do I/O"),
+    "features/changes/rules/planted.py": ("import oah.ports.clock\n", "a feature's model and rules"),
 }
 
 
@@ -88,11 +94,19 @@ def test_imports_are_absolute_and_static() -> None:
 
 def test_core_uses_no_clock_or_io() -> None:
     forbidden = {"now", "today", "utcnow", "open", "print", "input", "exec", "eval", "urandom"}
-    for path in python(PACKAGE / "core"):
+    rules = [path for path in python() if {"rules", "model.py", "frames.py"} & set(path.relative_to(PACKAGE).parts)]
+    for path in {*python(PACKAGE / "core"), *(each for each in rules if "adapters" not in each.parts)}:
         for node in nodes(tree(path)):
             if isinstance(node, ast.Call):
                 called = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
                 assert called not in forbidden, f"{name(path)}:{node.lineno} calls {called}()"
+
+
+def test_every_feature_is_wired() -> None:
+    wiring = (PACKAGE / "bootstrap" / "features.py").read_text()
+    for path in (PACKAGE / "features").glob("*/*.py"):
+        if path.stem in {"routes", "duties", "maintenance"}:
+            assert re.search(rf"oah\.features\.{path.parent.name}(\.| import ){path.stem}\b", wiring), name(path)
 
 
 def test_only_the_edges_import_inside_functions() -> None:

@@ -6,6 +6,8 @@ import pytest
 
 from oah.core.model.forges.forge import ItemKind, ItemRef
 from oah.core.model.runs.run import RunStatus
+from oah.features.watches.sql.definitions import WatchRepository
+from oah.features.watches.sql.threads import ThreadRepository
 from tests.support.harnesses.watch_world import WatchWorld, comments
 from tests.support.mocks.mock_forge import KINDS, MockForge, in_process
 
@@ -83,10 +85,12 @@ class History:
         shown = {(number, remark) for number, remark in self.reported if remark in self.read(number)}
         assert self.shown <= shown
         self.shown = shown
-        [watch] = self.world.store.watches.list_watches(None)
-        past = self.world.store.watch_threads.get_thread(
-            watch, ItemRef(ItemKind.PULL_REQUEST, self.pull.number)
-        ).past_reviews
+        [watch] = self.world.store.open(WatchRepository).list_watches(None)
+        past = (
+            self.world.store.open(ThreadRepository)
+            .get_thread(watch, ItemRef(ItemKind.PULL_REQUEST, self.pull.number))
+            .past_reviews
+        )
         assert past is None or past.commit is None or self.changes[past.commit] in self.covered
 
     def read(self, number):

@@ -13,6 +13,8 @@ import pytest
 
 from oah.core.model.sessions.session import SessionState
 from oah.errors import InDoubt, Unavailable
+from oah.features.watches.sql.definitions import WatchRepository
+from oah.features.watches.sql.threads import ThreadRepository
 from tests.support.harnesses.watch_world import WatchWorld, comments
 from tests.support.mocks.mock_forge import KINDS, MockForge, in_process
 
@@ -59,7 +61,7 @@ class Faults:
             raise Killed if fault == "kill" else error
         self.enabled = False
         self.world.clock.seconds += stall
-        self.world.store.watches.wake(self.world.store.watches.list_watches(None)[0].id)
+        self.world.store.open(WatchRepository).wake(self.world.store.open(WatchRepository).list_watches(None)[0].id)
         self.world.new_leader()()
         self.enabled = True
 
@@ -142,4 +144,4 @@ def test_no_run_or_comment_is_lost_or_repeated(store, monkeypatch, issues, seed)
         ] * 2
         assert session.state is SessionState.CLOSED
     assert world.errors() == [] and faults.counts.total() >= issues
-    assert store.watch_threads.list_active_threads(store.watches.list_watches(None)[0]) == []
+    assert store.open(ThreadRepository).list_active_threads(store.open(WatchRepository).list_watches(None)[0]) == []

@@ -9,8 +9,8 @@ import subprocess
 import pytest
 
 from oah import __version__
-from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
+from oah.bootstrap.features import list_routers
 from tests.support.agents.real_agents import node, npm
 from tests.support.cluster.control_plane import PACKAGES
 from tests.support.servers.conda import conda_bin
@@ -46,7 +46,7 @@ def test_console_agrees_with_the_openapi_types(tmp_path):
     npm("install", "--no-audit", "--no-fund", "--prefix", str(tmp_path), *TYPESCRIPT)
     shutil.copytree(ROOT / "oah/api/console/static", tmp_path / "static", ignore=shutil.ignore_patterns("vendor"))
     shutil.copytree(ROOT / "tests/system/console", tmp_path, dirs_exist_ok=True)
-    (tmp_path / "openapi.json").write_text(json.dumps(build_openapi(ROUTERS, "0")))
+    (tmp_path / "openapi.json").write_text(json.dumps(build_openapi(list_routers(), "0")))
     tools = tmp_path / "node_modules/.bin"
     run(node(), tools / "openapi-typescript", tmp_path / "openapi.json", "-o", tmp_path / "schema.ts")
     run(node(), tools / "tsc", "--project", tmp_path / "jsconfig.json")

@@ -11,13 +11,14 @@ from sqlalchemy import Connection, Row, delete, func, select, update
 from oah.adapters.sql.columns import in_values, now, to_us
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.documents import USAGE_SHAPE, Document
-from oah.adapters.sql.db.rows import to_datetime
+from oah.adapters.sql.db.rows import decode_description, to_datetime
 from oah.adapters.sql.db.session_fields import RUN_TEMPLATE, SESSION_TEMPLATE
 from oah.adapters.sql.db.text import sanitize_json, sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schema.changes import change_firings, change_members, changes, forge_requests
+from oah.adapters.sql.schema.fleet import schedules
 from oah.core.model.changes.change import Change, Member, MemberKey, PendingFiring, StartRequest
 from oah.core.model.fields import RUN_SHAPE, SESSION_SHAPE
 from oah.core.model.ids import SessionId, WorkspaceId
@@ -120,6 +121,13 @@ class ChangeRepository(Repository):
         with self._database.write() as connection:
             values = _keep_unknown_keys(connection, key, values)
             connection.execute(update(change_members).filter_by(**asdict(key)).values(values))
+
+    def list_active_schedules(self, workspace_id: WorkspaceId, name: str) -> list[str]:
+        query = select(schedules.c.name, schedules.c.template).filter_by(workspace_id=workspace_id, paused=False)
+        with self._database.read() as connection:
+            rows = connection.execute(query.order_by(schedules.c.created_at.desc(), schedules.c.id.desc())).all()
+        sessions = ((row.name, decode_description(row.template).get("session")) for row in rows)
+        return [each for each, fields in sessions if isinstance(fields, dict) and fields.get("change") == name]
 
     def list_firings(self, schedule_id: str | None = None) -> list[PendingFiring]:
         query = select(change_firings).order_by(change_firings.c.schedule_id)

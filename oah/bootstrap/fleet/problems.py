@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from oah.bootstrap.features import list_maintenance
 from oah.controller.config import ControllerConfig
 from oah.resources.process import ProcessResources
 from oah.runtime.duties import GAUGES, Duty
@@ -12,7 +13,8 @@ from oah.services.monitoring.problems import ProblemGauges, list_problems
 
 def declare_problem_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
     """Declare the duty that measures the deployment's problems."""
-    read = partial(list_problems, resources.store, resources.broker, None, lease=rules.lease)
+    features = list_maintenance(resources.store)
+    read = partial(list_problems, resources.store, resources.broker, None, lease=rules.lease, features=features)
     gauges = ProblemGauges(resources.telemetry, resources.clock, read)
     return [
         Duty("measure_problems", lambda _: gauges(), every=rules.measure_every, thread=GAUGES, on_loss=gauges.clear)

@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta
 
 from oah.adapters.system.clock import SystemClock
+from oah.bootstrap.features import list_maintenance
 from oah.controller.config import ControllerConfig, build_retention_rules
 from oah.ports.telemetry import NullTelemetry
 from oah.resources.blobs import open_blobs
@@ -42,6 +43,7 @@ def open_pruner(settings: Settings) -> Iterator[RetentionPruner]:
             window=rows,
             windows=None,
             clock=SystemClock(),
+            features=list_maintenance(store),
         )
 
 
@@ -55,6 +57,7 @@ def declare_retention_duties(resources: ProcessResources, rules: ControllerConfi
         telemetry,
         *rules.pruning,
         clock=resources.clock,
+        features=list_maintenance(store),
     )
     prune = PacedRetention(pruner, resources.clock, telemetry, rules.prune_every)
     move_poison = PoisonSweep(store.dead_letters, broker)
@@ -66,6 +69,7 @@ def declare_retention_duties(resources: ProcessResources, rules: ControllerConfi
         clock=resources.clock,
         ids=resources.ids,
         telemetry=telemetry,
+        features=list_maintenance(store),
     )
     return [
         Duty(

@@ -13,6 +13,7 @@ from oah.errors import OahError
 if TYPE_CHECKING:
     from oah.bus.sql.records import BusStatus
     from oah.core import documents
+    from oah.ports.store.store import Store
     from oah.settings import Settings
 
 UNDELIVERED_SECONDS = 300
@@ -27,6 +28,13 @@ def build_status_document(status: BusStatus) -> documents.BusStatus:
         "undelivered": status.undelivered,
         "oldest_undelivered_seconds": status.oldest_undelivered_seconds,
     }
+
+
+def read_bus_status(store: Store) -> documents.BusStatus:
+    """Read the status from the database."""
+    from oah.features.bus.sql.repository import BusRepository
+
+    return build_status_document(store.open(BusRepository).status(None))
 
 
 def is_bus_used(settings: Settings, status: documents.BusStatus) -> bool:

@@ -25,6 +25,7 @@ from oah.features.bus.services.agent_runtime import AgentRuntime
 from oah.features.bus.services.authorization import BatchAuthorizer
 from oah.features.bus.services.gauges import report_backlog
 from oah.features.bus.services.relay import Relay
+from oah.features.bus.sql.repository import BusRepository
 from oah.resources.process import (
     ProcessResources,
     build_submit_limits,
@@ -65,7 +66,12 @@ def run_relay(settings: Settings) -> int:
 
 def build_relay(resources: ProcessResources) -> list[Loop]:
     """Build the two loops that run the relay and the built-in runtime. Nothing connects until they start."""
-    settings, store, clock, telemetry = resources.settings, resources.store.bus, resources.clock, resources.telemetry
+    settings, store, clock, telemetry = (
+        resources.settings,
+        resources.store.open(BusRepository),
+        resources.clock,
+        resources.telemetry,
+    )
     transport = open_transport(resolve_bus_url(settings))
     signer = cache(lambda: Signer.from_secret(store.signing_secret()))
     relay, runtime = _build_relay_service(resources, signer), _build_runtime(resources, signer)
@@ -91,11 +97,11 @@ def _build_relay_service(resources: ProcessResources, signer: Callable[[], Signe
     require_keys = resources.settings.auth is not AuthMode.OFF
     retention = {step.kind: step.age for step in plan_pruning(build_retention_rules(resources.settings))}
     return Relay(
-        store=store.bus,
-        inbox=store.bus.inbox(RELAY),
+        store=store.open(BusRepository),
+        inbox=store.open(BusRepository).inbox(RELAY),
         clock=clock,
         signer=signer,
-        authorizer=lambda: BatchAuthorizer(store.bus, store.access, clock, require_keys=require_keys),
+        authorizer=lambda: BatchAuthorizer(store.open(BusRepository), store.access, clock, require_keys=require_keys),
         is_agent=_build_agent_lookup(resources),
         max_age=retention.get(RetentionKind.BUS_MESSAGES),
     )
@@ -104,7 +110,7 @@ def _build_relay_service(resources: ProcessResources, signer: Callable[[], Signe
 def _build_runtime(resources: ProcessResources, signer: Callable[[], Signer]) -> AgentRuntime:
     return AgentRuntime(
         store=resources.store,
-        inbox=resources.store.bus.inbox(AGENTS),
+        inbox=resources.store.open(BusRepository).inbox(AGENTS),
         broker=resources.broker,
         clock=resources.clock,
         ids=resources.ids,

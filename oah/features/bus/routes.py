@@ -17,6 +17,7 @@ from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.specs.base import Body
 from oah.errors import NotFound
+from oah.features.bus.sql.repository import BusRepository
 
 router = APIRouter(prefix="/v1/bus", tags=["bus"])
 
@@ -35,13 +36,13 @@ def get_bus_status(state: ApiStateDep, caller: Caller) -> Response:
 
     Counts of finished messages cover the latest 100,000 rows.
     """
-    return json_response(asdict(state.context.store.bus.status(caller.workspace_id)))
+    return json_response(asdict(state.context.store.open(BusRepository).status(caller.workspace_id)))
 
 
 @router.get("/requests/{request_id}/trace", **returns_page(documents.BusTraceStep), **needs_scope(Scope.READ))
 def trace_bus_request(request_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """List the hops of a bus request, oldest first. A recent W3C trace ID selects all of its requests."""
-    steps = state.context.store.bus.trace(request_id, caller.workspace_id)
+    steps = state.context.store.open(BusRepository).trace(request_id, caller.workspace_id)
     if not steps:
         hint = "it may still be in the application's outbox: see `oah bus trace ID --database URL`"
         raise NotFound(f"the relay has no bus request or trace {request_id}", hint=hint)
@@ -51,5 +52,5 @@ def trace_bus_request(request_id: PathId, state: ApiStateDep, caller: Caller) ->
 @router.post("/redrive", **returns(documents.BusRedrive), **needs_scope(Scope.OPERATE))
 def redrive_bus_messages(body: BusRedriveBody, state: ApiStateDep, caller: Caller) -> Response:
     """Send bus messages in the DLQ again."""
-    count = state.context.store.bus.redrive(body.request_id, caller.workspace_id, by=caller.actor)
+    count = state.context.store.open(BusRepository).redrive(body.request_id, caller.workspace_id, by=caller.actor)
     return json_response({"redriven": count})

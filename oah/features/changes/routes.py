@@ -28,7 +28,7 @@ from oah.features.changes.services.batches import Batches
 from oah.features.changes.services.forges import MemberForges
 from oah.features.changes.services.start import ChangeStarter
 from oah.features.changes.services.submitter import ChangeSubmitter
-from oah.features.schedules.services.change_firings import list_active_schedules
+from oah.features.watches.routes import build_forge_access
 from oah.services.access import workspaces
 from oah.services.changes.table import get_change, read_members
 
@@ -183,7 +183,10 @@ def _build_batches(state: ApiState) -> Batches:
 def _build_forges(state: ApiState) -> MemberForges:
     context = state.context
     return MemberForges(
-        access=context.forges, forge=context.pull_requests, changes=context.store.changes, tasks=context.store.tasks
+        access=build_forge_access(state),
+        forge=context.pull_requests,
+        changes=context.store.changes,
+        tasks=context.store.tasks,
     )
 
 
@@ -205,5 +208,5 @@ def _build_actions(name: str, body: ChangeActionBody, state: ApiState, caller: P
 def _warn_of_schedules(actions: ChangeActions) -> list[str]:
     return [
         f"the schedule '{each}' starts this change again at its next firing; `oah schedule pause {each}` prevents that"
-        for each in list_active_schedules(actions.store, actions.workspace_id, actions.name)
+        for each in actions.store.changes.list_active_schedules(actions.workspace_id, actions.name)
     ]

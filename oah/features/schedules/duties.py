@@ -12,6 +12,7 @@ from oah.features.schedules.services.clock_steps import NextTimeCorrector
 from oah.features.schedules.services.cron_times import CronSimTimes
 from oah.features.schedules.services.definitions import ScheduleService
 from oah.features.schedules.services.scheduler import CronScheduler
+from oah.features.schedules.sql.firings import FiringRepository
 from oah.resources.process import ProcessResources, build_submit_limits, load_admission_rules
 from oah.runtime.duties import Duty, DutyThread
 
@@ -48,7 +49,7 @@ def build_scheduler(resources: ProcessResources) -> CronScheduler:
 def declare_schedule_duties(resources: ProcessResources, rules: ControllerConfig) -> list[Duty]:
     """Declare the duties that fire due schedules and correct their next times."""
     fire = build_scheduler(resources)
-    correct = NextTimeCorrector(resources.store.firings, fire.service.times, resources.telemetry)
+    correct = NextTimeCorrector(resources.store.open(FiringRepository), fire.service.times, resources.telemetry)
     thread = DutyThread("schedules", is_essential=True)
     return [
         Duty(

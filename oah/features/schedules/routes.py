@@ -25,7 +25,10 @@ from oah.core.specs.session import ScheduledSession
 from oah.features.changes.routes import build_submitter
 from oah.features.schedules.model import Firing, Schedule
 from oah.features.schedules.services.change_firings import build_firings
+from oah.features.schedules.services.cron_times import CronSimTimes
 from oah.features.schedules.services.definitions import ScheduleRequest, ScheduleService
+from oah.features.schedules.sql.definitions import ScheduleRepository
+from oah.features.schedules.sql.firings import FiringRepository
 from oah.services.access import workspaces
 
 router = APIRouter(prefix="/v1", tags=["schedules"])
@@ -122,7 +125,7 @@ def list_schedules(
     where = (
         caller.workspace_id if workspace is None else workspaces.resolve(store.access, workspace, caller.workspace_id)
     )
-    found = store.schedules.list_schedules(where, cursor=cursor, limit=limit)
+    found = store.open(ScheduleRepository).list_schedules(where, cursor=cursor, limit=limit)
     return page_response((schedule_document(caller, each) for each in found.items), found.next_cursor)
 
 
@@ -130,7 +133,9 @@ def list_schedules(
 def get_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a schedule by ID or name."""
     return json_response(
-        schedule_document(caller, state.context.store.schedules.get_schedule(schedule_id, caller.workspace_id))
+        schedule_document(
+            caller, state.context.store.open(ScheduleRepository).get_schedule(schedule_id, caller.workspace_id)
+        )
     )
 
 
@@ -153,7 +158,10 @@ def delete_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> 
     """Delete a schedule but keep its runs."""
     return json_response(
         schedule_document(
-            caller, state.context.store.schedules.delete_schedule(schedule_id, caller.workspace_id, by=caller.actor)
+            caller,
+            state.context.store.open(ScheduleRepository).delete_schedule(
+                schedule_id, caller.workspace_id, by=caller.actor
+            ),
         )
     )
 
@@ -174,8 +182,10 @@ def list_firings(
 ) -> Response:
     """List a schedule's firings and their outcomes, newest first."""
     store = state.context.store
-    schedule = store.schedules.get_schedule(schedule_id, caller.workspace_id)
-    firings, next_cursor = offset_page(lambda count: store.firings.firings(schedule.id, limit=count), cursor, limit)
+    schedule = store.open(ScheduleRepository).get_schedule(schedule_id, caller.workspace_id)
+    firings, next_cursor = offset_page(
+        lambda count: store.open(FiringRepository).firings(schedule.id, limit=count), cursor, limit
+    )
     return page_response(map(firing_document, firings), next_cursor)
 
 
@@ -187,7 +197,7 @@ def build_schedule_service(state: ApiState) -> ScheduleService:
         broker=context.broker,
         clock=context.clock,
         ids=context.ids,
-        times=context.times,
+        times=CronSimTimes(),
         changes=build_firings(build_submitter(state)),
         epoch=state.epoch,
         rules=context.rules,

@@ -13,6 +13,8 @@ from oah.controller.config import ControllerConfig
 from oah.features.watches.services.access import ForgeAccess
 from oah.features.watches.services.poller import WatchPoller
 from oah.features.watches.services.setbacks import Setbacks
+from oah.features.watches.sql.definitions import WatchRepository
+from oah.features.watches.sql.threads import ThreadRepository
 from oah.resources.process import ProcessResources, build_submit_limits, load_admission_rules
 from oah.runtime.duties import Duty, DutyThread, Progress
 from oah.services.monitoring.wait_reasons import read_dispatch_state
@@ -26,7 +28,7 @@ _NO_WATCHES_DELAY = timedelta(seconds=10)
 def build_forge_access(resources: ProcessResources) -> ForgeAccess:
     """Build the access to forges, which is limited to the URLs that workers may use."""
     return ForgeAccess(
-        watches=resources.store.watches,
+        watches=resources.store.open(WatchRepository),
         secrets=resources.secrets,
         projects=HttpProjects(ForgeClient(), sign=sign_rs256),
         allowed=resources.settings.worker.repository_urls,
@@ -42,8 +44,8 @@ def build_watch_poller(resources: ProcessResources) -> WatchPoller:
         return datetime.fromtimestamp(store.now(), UTC)
 
     return WatchPoller(
-        watches=store.watches,
-        threads=store.watch_threads,
+        watches=store.open(WatchRepository),
+        threads=store.open(ThreadRepository),
         access=access,
         build_reconciler=lambda: _build_reconciler(resources, access, database_now),
         telemetry=resources.telemetry,
@@ -72,7 +74,7 @@ def _build_reconciler(
     )
     return ThreadReconciler(
         setbacks=Setbacks(resources.telemetry),
-        threads=store.watch_threads,
+        threads=store.open(ThreadRepository),
         access=access,
         sessions=sessions,
         telemetry=resources.telemetry,

@@ -19,9 +19,11 @@ from oah.core.model.access.workspace import Scope
 from oah.core.policy.access import admission
 from oah.core.specs.watch import ReviewTrialSpec, WatchSpec
 from oah.features.watches.model import Watch
+from oah.features.watches.services.access import ForgeAccess
 from oah.features.watches.services.definitions import WatchService
 from oah.features.watches.services.preparation import SessionPreparer
 from oah.features.watches.services.review_trial import ReviewTrials
+from oah.features.watches.sql.definitions import WatchRepository
 from oah.services.access import workspaces
 
 WEBHOOK_PATH = "/forge-webhooks/{watch_id}"
@@ -53,7 +55,9 @@ def unwatch_repository(name: Name, state: ApiStateDep, caller: Caller, workspace
     store = state.context.store
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     admission.validate_name(name, field_name="repository")
-    return json_response(_document(caller, store.watches.delete_watch(workspace_id, name, by=caller.actor), []))
+    return json_response(
+        _document(caller, store.open(WatchRepository).delete_watch(workspace_id, name, by=caller.actor), [])
+    )
 
 
 @router.post("/repositories/{name}/review-trials", **returns(documents.RunReceipt, 202), **needs_scope(Scope.RUN))
@@ -64,7 +68,7 @@ def try_review(
     context = state.context
     workspace_id = workspaces.resolve(context.store.access, workspace, caller.workspace_id)
     preparer = SessionPreparer(store=context.store, clock=context.clock, ids=context.ids, rules=context.rules)
-    trials = ReviewTrials(access=context.forges, preparer=preparer, submit_run=state.submitter.submit)
+    trials = ReviewTrials(access=build_forge_access(state), preparer=preparer, submit_run=state.submitter.submit)
     accepted = trials.start(workspace_id, admission.validate_name(name, field_name="repository"), body, by=caller.actor)
     return json_response(receipt_document(accepted), 202)
 
@@ -74,7 +78,7 @@ def list_watches(state: ApiStateDep, caller: Caller, workspace: Filter = None) -
     """List a workspace's watched repositories, with their polling errors and warnings."""
     service = _build_service(state)
     workspace_id = workspaces.resolve(service.store.access, workspace, caller.workspace_id)
-    found = service.store.watches.list_watches(workspace_id)
+    found = service.store.open(WatchRepository).list_watches(workspace_id)
     return page_response(_document(caller, each, service.list_warnings(each)) for each in found)
 
 
@@ -87,11 +91,18 @@ async def receive_webhook(watch_id: str, request: Request, state: ApiStateDep) -
     return Response(status_code=204)
 
 
+def build_forge_access(state: ApiState) -> ForgeAccess:
+    """Build the access to forges, which is limited to the URLs that workers may use."""
+    context = state.context
+    watches = context.store.open(WatchRepository)
+    return ForgeAccess(watches=watches, secrets=context.secrets, projects=context.projects, allowed=context.forge_urls)
+
+
 def _build_service(state: ApiState) -> WatchService:
     context = state.context
     return WatchService(
         store=context.store,
-        access=context.forges,
+        access=build_forge_access(state),
         clock=context.clock,
         ids=context.ids,
         rules=context.rules,

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections.abc import Callable
+from typing import Any, Protocol
 
-from oah.features.bus.sql.repository import BusRepository
-from oah.features.schedules.sql.definitions import ScheduleRepository
-from oah.features.schedules.sql.firings import FiringRepository
-from oah.features.watches.sql.definitions import WatchRepository
-from oah.features.watches.sql.threads import ThreadRepository
 from oah.ports.attach import TerminalAuditStore
 from oah.ports.blobs import Blobs
 from oah.ports.store.access.audit import AuditStore
@@ -65,6 +61,7 @@ from oah.ports.store.runs.steps import StepStore, TimeoutStore
 from oah.ports.store.sessions.children import ChildRunStore
 from oah.ports.store.sessions.short_ids import ShortIdStore
 from oah.ports.store.webhooks import DeliveryStore, WebhookStore
+from oah.ports.telemetry import Telemetry
 
 
 class Store(Protocol):
@@ -125,10 +122,6 @@ class Store(Protocol):
     @property
     def repositories(self) -> RepositoryStore: ...
     @property
-    def watches(self) -> WatchRepository: ...
-    @property
-    def watch_threads(self) -> ThreadRepository: ...
-    @property
     def logins(self) -> LoginStore: ...
     @property
     def activity(self) -> ActivityStore: ...
@@ -173,15 +166,9 @@ class Store(Protocol):
     @property
     def retention(self) -> RetentionStore: ...
     @property
-    def schedules(self) -> ScheduleRepository: ...
-    @property
-    def firings(self) -> FiringRepository: ...
-    @property
     def webhooks(self) -> WebhookStore: ...
     @property
     def deliveries(self) -> DeliveryStore: ...
-    @property
-    def bus(self) -> BusRepository: ...
     @property
     def mailboxes(self) -> MailboxStore: ...
     @property
@@ -198,6 +185,10 @@ class Store(Protocol):
     def agent_messages(self) -> AgentMessageStore: ...
     @property
     def message_recovery(self) -> MessageRecoveryStore: ...
+
+    def open[R](self, repository: Callable[[Any, Telemetry], R]) -> R:
+        """Return a feature's own repository on this store's database. Each class has one instance."""
+        ...
 
     def migrate(self) -> None: ...
     def build_indexes(self) -> bool:

@@ -19,8 +19,7 @@ from oah.core.model.ids import EpochId, SessionId
 from oah.errors import LeaseError, Unavailable
 from oah.ports.broker.protocol import Broker, GroupCap, WorkspaceLimit
 from oah.ports.store.dispatch.pauses import PauseStore
-from oah.ports.store.protocol import AccessStore
-from oah.ports.store.store import Store
+from oah.ports.store.protocol import AccessStore, DispatchStore
 from oah.ports.telemetry import Telemetry
 
 
@@ -95,7 +94,7 @@ class LimitSync:
 class RecomputeCaps:
     """Removes unowned sessions from Redis's cap counts on each reconciliation pass."""
 
-    store: Store
+    store: DispatchStore
     broker: Broker
     telemetry: Telemetry
     _missing: dict[Group, frozenset[SessionId]] = field(default_factory=dict)

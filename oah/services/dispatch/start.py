@@ -37,6 +37,7 @@ from oah.ports.broker.protocol import (
 from oah.ports.store.dispatch.pauses import SessionPaused
 from oah.ports.store.protocol import (
     AlreadyActive,
+    DispatchStore,
     NothingEligible,
     SessionHeld,
     SessionOnOtherHost,
@@ -45,7 +46,6 @@ from oah.ports.store.protocol import (
     StartedRun,
     StartReply,
 )
-from oah.ports.store.store import Store
 from oah.ports.telemetry import Telemetry
 from oah.services.dispatch import caps
 from oah.services.dispatch.host_affinity import HostAffinity
@@ -96,7 +96,7 @@ def _choose_placement(
 class StartRuns:
     """Starts batches: `commit` writes to SQL, then `place` updates Redis for the sessions that did not start."""
 
-    store: Store
+    store: DispatchStore
     broker: Broker
     epochs: EpochSource
     telemetry: Telemetry

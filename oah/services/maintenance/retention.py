@@ -17,6 +17,7 @@ from oah.core.policy.storage import setup_cache
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import WorkerRegistry
 from oah.ports.clock import Clock
+from oah.ports.features import FeatureMaintenance
 from oah.ports.store.maintenance.retention import RetentionCursor, RetentionStore
 from oah.ports.telemetry import Telemetry
 
@@ -47,6 +48,7 @@ class RetentionPruner:
     windows: int | None = 8
     """Maximum batches per kind of data in one pass. None scans to the end."""
     clock: Clock = field(kw_only=True)
+    features: Sequence[FeatureMaintenance] = field(kw_only=True)
     backlogs: dict[RetentionKind, datetime] = field(default_factory=dict, init=False)
     """The kinds whose scans the last passes did not finish, with the time since which their next records are due."""
     _marks: dict[RetentionKind, RetentionCursor] = field(default_factory=dict)
@@ -100,6 +102,9 @@ class RetentionPruner:
                 count, cursor = self._prune_runs(due.age, after, dry_run=dry_run)
             case RetentionKind.SETUPS:
                 count, cursor = self._prune_setups(dry_run=dry_run), None
+            case RetentionKind.BUS_MESSAGES:
+                count = sum(each.prune(due.kind, due.age, limit=self.window, dry_run=dry_run) for each in self.features)
+                cursor = RetentionCursor(()) if count >= self.window and not dry_run else None
             case _:
                 done = self.store.prune(due.kind, due.age, after=after, limit=self.window, keep=alive, dry_run=dry_run)
                 count, cursor = done.count, done.mark

@@ -90,7 +90,7 @@ def test_operator_can_clear_unkillable_hold(api):
 
 def test_paused_pool_without_workers_is_no_problem(api):
     def lacks_workers():
-        problems = list_problems(api.store, api.broker, None, lease=timedelta(seconds=30))
+        problems = list_problems(api.store, api.broker, None, lease=timedelta(seconds=30), features=())
         return "no_workers" in {each.kind for each in problems}
 
     with api.http() as http:
@@ -125,7 +125,7 @@ def test_scaled_pool_that_lacks_pods_is_not_told_to_start_a_worker_by_hand(api, 
     backdate_runs(api)
 
     def find():
-        problems = list_problems(api.store, api.broker, None, lease=timedelta(seconds=30))
+        problems = list_problems(api.store, api.broker, None, lease=timedelta(seconds=30), features=())
         return [each.commands for each in problems if each.kind == "no_workers"]
 
     assert eventually(find) == [(f"oah {command} --pool default",)]
@@ -139,7 +139,7 @@ def test_only_the_workspace_with_the_waiting_runs_lacks_room_and_is_named(api):
     assert heavy.run(held)["wait_reason"]["limited_by"] == ["waiting"]
     assert steady.run(free)["wait_reason"]["code"] == "no_leader"
     backdate_runs(api)
-    problems = list_problems(api.store, api.broker, None, lease=timedelta(seconds=30))
+    problems = list_problems(api.store, api.broker, None, lease=timedelta(seconds=30), features=())
     [found] = [each for each in problems if each.kind == "long_waits"]
     assert (found.cause, found.culprit, found.workspace, found.runs) == ("waiting_runs", "default", "default", 1)
     assert "workspace default has 26 run(s)" in found.summary

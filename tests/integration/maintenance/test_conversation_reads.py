@@ -11,6 +11,7 @@ from oah.adapters.sql.sqlite.connections import now_us
 from oah.adapters.sql.store import open_store
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
+from oah.bootstrap.features import list_maintenance
 from oah.ports.store.types import RunFilter
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.erasure import Eraser
@@ -68,7 +69,7 @@ def erase(store):
     plan = store.erasures.plan_erasure("default", sessions)
     with closing(FakeServer().broker()) as broker:
         ports = {"clock": SystemClock(), "ids": SystemIds(), "telemetry": NullTelemetry()}
-        eraser = Eraser(store=store, broker=broker, blobs=store.blobs, **ports)
+        eraser = Eraser(store=store, features=list_maintenance(store), broker=broker, blobs=store.blobs, **ports)
         eraser.start(plan, None, cancel=False, by="test")
         eventually(lambda: eraser.advance_all() or not store.erasures.list_unfinished_erasures())
     assert (plan.run_count, store.sessions.list_conversation("default", "key500")) == (20, [])

@@ -18,6 +18,7 @@ from sqlalchemy.engine import Engine
 from oah.adapters.sql.store import open_store
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.policy.maintenance.retention import RetentionKind
+from oah.features.bus.sql.repository import BusRepository
 from oah.ports.store.maintenance.dead_letters import DeadLetterFilter, DeadLetterKind, DeadLetterState
 from oah.ports.store.store import Store
 from oah.ports.store.types import RunFilter
@@ -83,6 +84,7 @@ WORK = {
         for kind in RetentionKind
         if kind not in (RetentionKind.RUNS, RetentionKind.RECORDINGS, RetentionKind.HOMES, RetentionKind.SETUPS)
     },
+    "bus_messages": lambda store: store.open(BusRepository).prune(14 * DAY, limit=10, dry_run=False),
     "aged_recordings": lambda store: store.retention.find_expired_recordings(14 * DAY, after=None, limit=10),
     "aged_archives": lambda store: store.retention.find_expired_archives(14 * DAY, after=None, limit=10),
     "aged_runs": lambda store: store.retention.find_prunable_runs(14 * DAY, after=None, limit=10, with_events=True),

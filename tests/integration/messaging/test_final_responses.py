@@ -8,6 +8,7 @@ import pytest
 from oah.core.model.messaging.bus import QUARANTINE_PATIENCE, MessageKind, ResponseStatus, to_microseconds
 from oah.core.model.runs.run import RunStatus
 from oah.errors import Conflict
+from oah.features.bus.sql.repository import BusRepository
 from oah.ports.store.dispatch.recovery import RecoveryAction
 from oah.ports.store.maintenance.dead_letters import DeadLetterFilter
 from tests.support.harnesses.stepped_bus import Bus
@@ -218,7 +219,10 @@ def test_progress_follows_the_run_and_keeps_one_row(bus):
     seen.append(ask())
     states = ("running", "waiting", "quarantined", "queued", "finished")
     assert seen == [("queued", None), *((state, run.id) for state in states)]
-    assert [step.box for step in bus.store.bus.trace("req_1", None) if step.kind == "progress"] == ["inbox", "outbox"]
+    assert [step.box for step in bus.store.open(BusRepository).trace("req_1", None) if step.kind == "progress"] == [
+        "inbox",
+        "outbox",
+    ]
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,8 @@ from oah.core.model.runs.run import RunClass, RunStatus
 from oah.core.model.sessions.session import SessionState
 from oah.errors import InvalidRequest
 from oah.features.watches.rules.texts import REVIEWS_STOPPED
+from oah.features.watches.sql.definitions import WatchRepository
+from oah.features.watches.sql.threads import ThreadRepository
 from tests.support.harnesses.watch_world import REVIEWER, comments, start_pull_request
 from tests.support.mocks.mock_forge import KINDS, line_comments, resolve
 from tests.support.mocks.mock_repository import DIFF
@@ -77,7 +79,10 @@ def test_five_quick_pushes_give_one_review_of_the_last_commit(world, repo):
     world.poll(12)
     assert (len(summaries(pull)), len(line_comments(pull)), len(world.runs()), world.errors()) == (1, 1, 1, [])
     assert world.sessions()[0].state is SessionState.CLOSED and "0.25 USD" in status(pull)
-    assert world.store.watch_threads.list_active_threads(world.store.watches.list_watches(None)[0]) == []
+    assert (
+        world.store.open(ThreadRepository).list_active_threads(world.store.open(WatchRepository).list_watches(None)[0])
+        == []
+    )
 
 
 @every_forge
@@ -164,7 +169,10 @@ def test_merge_ends_the_review_without_a_comment(world, repo, has_started):
         world.finish(fence, status=RunStatus.CANCELLED)
     rest(world)
     assert (summaries(pull), [each.state for each in world.sessions()]) == ([], [SessionState.CLOSED] * has_started)
-    assert world.store.watch_threads.list_active_threads(world.store.watches.list_watches(None)[0]) == []
+    assert (
+        world.store.open(ThreadRepository).list_active_threads(world.store.open(WatchRepository).list_watches(None)[0])
+        == []
+    )
 
 
 @every_forge
@@ -270,7 +278,9 @@ def test_change_of_leader_gives_one_review(world, repo, step):
     pull = repo.open(branch="topic")
     world.say(repo, pull, "Please have a look")
     if step == "due":  # The pull request is no longer among the listed changes.
-        world.store.watches.end_poll(world.store.watches.list_watches(None)[0], world.clock.now().replace(2100), None)
+        world.store.open(WatchRepository).end_poll(
+            world.store.open(WatchRepository).list_watches(None)[0], world.clock.now().replace(2100), None
+        )
         world.leader = world.new_leader()
     world.finish(start(world), reply=tag(3), files=0)
     if step in ("before", "after"):
@@ -332,7 +342,7 @@ def test_review_waits_for_the_quota_through_a_change_of_leader_and_a_command_doe
     world.poll(25)
     world.leader = world.new_leader()
     rest(world)
-    [watch] = world.store.watches.list_watches(None)
+    [watch] = world.store.open(WatchRepository).list_watches(None)
     assert (len(world.runs()), "1 automatic review(s) are waiting" in world.service.list_warnings(watch)[-1]) == (
         1,
         True,
@@ -367,7 +377,7 @@ def test_session_has_only_bound_secrets_and_the_watch_names_the_rest(world, repo
 def test_unsafe_watch_is_refused_and_the_earlier_one_stays(world, repo, session, problem):
     with pytest.raises(InvalidRequest, match=problem):
         world.watch_with_reviews(repo, "opened", **session)
-    assert [each.reviews.event for each in world.store.watches.list_watches(None)] == ["pushed"]
+    assert [each.reviews.event for each in world.store.open(WatchRepository).list_watches(None)] == ["pushed"]
 
 
 def test_key_that_is_no_longer_bound_stops_reviews_and_the_status_says_so(world, repo):
@@ -477,8 +487,8 @@ def test_lasting_failure_delays_the_review_only_for_a_while_and_a_stop_not_at_al
     world.finish(start(world), reply=tag(3), files=0)
     world.forge.failing = failing
     world.say(repo, pull, "/oah stop")
-    [watch] = world.store.watches.list_watches(None)
-    assert world.store.watch_threads.get_thread(watch, ItemRef(ItemKind.PULL_REQUEST, pull.number)).stopped_at
+    [watch] = world.store.open(WatchRepository).list_watches(None)
+    assert world.store.open(ThreadRepository).get_thread(watch, ItemRef(ItemKind.PULL_REQUEST, pull.number)).stopped_at
     world.poll(8, seconds=100)
     [posted] = comments(pull, "review")
     assert ("Wrong" in posted, len(comments(pull, "stopped")), pull.drafts, world.errors()) == (True, 1, [], [])
@@ -491,7 +501,7 @@ def test_cursor_waits_for_a_postponed_review_while_later_items_are_handled(world
     world.poll(seconds=600)
     world.say(repo, repo.open(), "Later")
     world.poll(2, seconds=200)
-    assert world.store.watches.list_watches(None)[0].cursor <= unread.updated
+    assert world.store.open(WatchRepository).list_watches(None)[0].cursor <= unread.updated
 
 
 @pytest.mark.parametrize("kind", ["github"])

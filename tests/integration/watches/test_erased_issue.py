@@ -12,6 +12,7 @@ import pytest
 
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
+from oah.bootstrap.features import list_maintenance
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.erasure import Eraser
 from tests.support.checks import markers
@@ -37,7 +38,9 @@ def erase(store, session_ids, clock):
         "telemetry": NullTelemetry(),
     }
     plan = store.erasures.plan_erasure("default", session_ids)
-    return Eraser(store=store, blobs=store.blobs, **ports).start(plan, None, cancel=True, by="test")
+    return Eraser(store=store, features=list_maintenance(store), blobs=store.blobs, **ports).start(
+        plan, None, cancel=True, by="test"
+    )
 
 
 @pytest.mark.parametrize("neighbours", [0, 2])

@@ -5,6 +5,7 @@ import pytest
 from oah.core.model.forges.labels import read_released_commit
 from oah.core.model.repositories.repository import Checkout, HeldCommit
 from oah.core.options import NEEDS_RELEASE
+from oah.features.watches.sql.definitions import WatchRepository
 from tests.support.harnesses.watch_world import comments, start_issue
 
 pytestmark = [pytest.mark.parametrize("store_url", ["sqlite"], indirect=True), pytest.mark.expensive]
@@ -16,7 +17,7 @@ def test_only_the_sessions_of_an_outsiders_issue_need_a_release(world, repo, aut
     _, first = start_issue(world, repo, by=author)
     pull = world.work(repo, first)
     world.poll()
-    world.sessions_service.close(world.store.watches.list_watches(None)[0], first.id)
+    world.sessions_service.close(world.store.open(WatchRepository).list_watches(None)[0], first.id)
     world.poll()
     world.say(repo, pull, "/oah continue")
     assert [NEEDS_RELEASE in each.options for each in world.sessions()] == [author == "eve"] * 2
@@ -48,7 +49,7 @@ def test_release_without_held_work_is_declined(world, repo, has_ended):
     issue, session = start_issue(world, repo, by="eve")
     world.finish(world.start(session), reply="Done.")
     if has_ended:
-        world.sessions_service.close(world.store.watches.list_watches(None)[0], session.id)
+        world.sessions_service.close(world.store.open(WatchRepository).list_watches(None)[0], session.id)
     world.poll(2)
     world.say(repo, issue, f"/oah push {HOLD.commit}")
     world.poll(2)

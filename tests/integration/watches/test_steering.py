@@ -8,6 +8,7 @@ from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import SessionState
 from oah.errors import Unavailable
+from oah.features.watches.sql.threads import ThreadRepository
 from oah.ports.store.runs.questions import NewQuestion
 from oah.ports.store.runs.steps import RunCaller
 from tests.support.harnesses.watch_world import WORKER, comments, start_issue, start_pull_request
@@ -30,7 +31,7 @@ def answer_of(world, fence):
 
 def say_and_lose_the_leader(world, repo, item, text, monkeypatch):
     """Let the leader die after it has executed a command, but before it records that."""
-    save = world.store.watch_threads.save_thread
+    save = world.store.open(ThreadRepository).save_thread
 
     def fail(watch, thread, tally=None):
         if not thread.orders:
@@ -38,7 +39,7 @@ def say_and_lose_the_leader(world, repo, item, text, monkeypatch):
         return save(watch, thread, tally)
 
     with monkeypatch.context() as patch:
-        patch.setattr(world.store.watch_threads, "save_thread", fail)
+        patch.setattr(world.store.open(ThreadRepository), "save_thread", fail)
         with pytest.raises(Unavailable):
             world.say(repo, item, text)
     world.leader = world.new_leader()

@@ -15,6 +15,7 @@ from click.testing import CliRunner
 from oah.cli.doctor.watches import check_watch, examine_watches
 from oah.cli.main import oah
 from oah.errors import NotFound, RequestError
+from oah.features.watches.sql.definitions import WatchRepository
 from oah.resources.process import load_admission_rules
 from oah.settings import Settings
 from tests.support.clock import ManualClock
@@ -68,8 +69,8 @@ def test_watch_warns_until_its_sessions_are_safe_and_reports_polling_errors(api,
     assert api.client("foreigner").watches() == []
     assert [each.level for each in check_watch("shop", watch, datetime.now(UTC) + timedelta(hours=1))] == ["warning"]
 
-    [stored] = api.store.watches.list_watches(None)
-    api.store.watches.end_poll(stored, stored.cursor, "cannot reach the forge")
+    [stored] = api.store.open(WatchRepository).list_watches(None)
+    api.store.open(WatchRepository).end_poll(stored, stored.cursor, "cannot reach the forge")
     assert [(each.level, "cannot reach" in each.message) for each in examine_watches(client)] == [("error", True)]
     assert "cannot reach the forge" in command(api, "repo list").stdout
     assert json.loads(command(api, "repo list --json").stdout)["items"][0]["watch"]["error"]
@@ -129,9 +130,11 @@ def test_only_a_signed_webhook_wakes_the_watch(api, repo):
     signed = {"X-Hub-Signature-256": "sha256=" + hmac.new(b"dummy-hook-secret", b"{}", hashlib.sha256).hexdigest()}
 
     def send(headers, body=b"{}", to=path):
-        [watch] = api.store.watches.list_watches(None)
-        api.store.watches.begin_poll(watch, datetime.now(UTC))
-        return http.post(to, content=body, headers=headers).status_code, api.store.watches.find_watch(watch.id).woken
+        [watch] = api.store.open(WatchRepository).list_watches(None)
+        api.store.open(WatchRepository).begin_poll(watch, datetime.now(UTC))
+        return http.post(to, content=body, headers=headers).status_code, api.store.open(WatchRepository).find_watch(
+            watch.id
+        ).woken
 
     with api.http(None) as http:
         assert send(signed) == send(signed) == send({"X-Gitlab-Token": "dummy-hook-secret"}) == (204, True)

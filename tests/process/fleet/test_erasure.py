@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
+from oah.bootstrap.features import list_routers
 from oah.core.policy.webhooks.delivery import EVENT_GROUPS
 from tests.compatibility.deployment import Api
 from tests.support import eventually
@@ -84,7 +84,7 @@ def has_marker(value, path, marker):
 
 def list_unmarked_fields(requests, marker):
     """Return the text fields of the routes for sessions and runs in which no request has sent the marker."""
-    document = build_openapi(ROUTERS, "0")
+    document = build_openapi(list_routers(), "0")
     excused = " ".join(UNMARKED_FIELDS.values()).split()
     missing = []
     for route, methods in document["paths"].items():

@@ -27,6 +27,7 @@ from oah.api.allowance import Holder
 from oah.api.app import create_app
 from oah.api.context import ApiContext
 from oah.api.server import Server
+from oah.bootstrap.features import list_maintenance, list_routers
 from oah.bootstrap.storage.session_files import build_session_files
 from oah.client import Client
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Scope
@@ -36,8 +37,6 @@ from oah.core.model.runs.run import Outcome, RunError, RunStatus
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.access.allowance import HeldRequest
 from oah.errors import AtCapacity, OverAllowance, Unavailable
-from oah.features.schedules.services.cron_times import CronSimTimes
-from oah.features.watches.services.access import ForgeAccess
 from oah.ports.store.protocol import OutputChunk, RunFence, Settlement, StartClaim, StartedRun
 from oah.runtime.group_commit import GroupCommit
 from oah.runtime.mailbox_watcher import MailboxWatcher
@@ -218,20 +217,16 @@ def deploy(store_url: str, broker: Any, tmp: Path, **more: Any) -> Iterator[Depl
         "secrets": WorkspaceSecrets(store.secrets, AesCipher(None, tmp), NullSecrets()),
         "lease": timedelta(seconds=6),
         "rules": AdmissionRules(),
-        "times": CronSimTimes(),
+        "features": list_maintenance(store),
         "ready": {"store": store.check, "broker": switched.now},
         "version": "1",
     }
     fields["files"] = build_session_files(fields["store"], fields["broker"], fields["blobs"], limit=1 << 20)
     fields["pull_requests"] = HttpForge(sign=sign_rs256)
-    fields["forges"] = ForgeAccess(
-        watches=store.watches,
-        secrets=fields["secrets"],
-        projects=HttpProjects(ForgeClient(), sign=sign_rs256),
-        allowed=more.pop("forge_urls", ()),
-    )
+    fields["projects"] = HttpProjects(ForgeClient(), sign=sign_rs256)
+    fields["forge_urls"] = ()
     context = ApiContext(**{**fields, **more})
-    app, mismatches = create_app(context), set[str]()
+    app, mismatches = create_app(context, list_routers()), set[str]()
     app.add_middleware(ResponseChecker, mismatches=mismatches)
     server = Server(app)
     server.start()

@@ -15,6 +15,7 @@ from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.policy.maintenance.retention import RetentionKind, RetentionRules
 from oah.features.schedules.duties import build_scheduler
 from oah.features.watches.duties import build_watch_poller
+from oah.features.watches.sql.definitions import WatchRepository
 from oah.services.maintenance.retention import RetentionPruner
 from tests.support import eventually
 from tests.support.agents.scripted_agent import failure
@@ -132,7 +133,7 @@ class ChangeWorld:
         """Let the leader read every watched repository."""
         self.forge.clock.seconds += 60
         self._poller()
-        assert [each.error for each in self.store.watches.list_watches(None) if each.error] == []
+        assert [each.error for each in self.store.open(WatchRepository).list_watches(None) if each.error] == []
 
     def lose_worker(self, *, keeps_disk):
         """Replace the worker while it holds a turn."""
@@ -148,7 +149,9 @@ class ChangeWorld:
             self.execute(f"UPDATE {table} SET {column} = {column} - {365 * 86_400 * 10**6}")
         resources = self.site.resources
         ports = (self.store.retention, resources.blobs, None, resources.telemetry)
-        return RetentionPruner(*ports, RetentionRules(), windows=None, clock=resources.clock)()[RetentionKind.RUNS]
+        return RetentionPruner(*ports, RetentionRules(), windows=None, clock=resources.clock, features=())()[
+            RetentionKind.RUNS
+        ]
 
     def execute(self, statement):
         path = self.site.database_url.removeprefix("sqlite:///")

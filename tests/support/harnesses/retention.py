@@ -49,7 +49,7 @@ def build_pruner(
 ) -> RetentionPruner:
     """Build a pruner with the system's clock."""
     store, registry = store_driver.store.retention, more.pop("registry", None)
-    return RetentionPruner(store, blobs, registry, NullTelemetry(), rules, clock=SystemClock(), **more)
+    return RetentionPruner(store, blobs, registry, NullTelemetry(), rules, clock=SystemClock(), features=(), **more)
 
 
 def prune(

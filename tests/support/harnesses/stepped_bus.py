@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from oah.adapters.system.clock import SystemClock
 from oah.adapters.system.ids import SystemIds
+from oah.bootstrap.features import list_maintenance
 from oah.bus import RetryPolicy
 from oah.bus.brokers.transport import StreamEntry, StreamState
 from oah.bus.consumer import Consumer, Subscription
@@ -22,6 +23,7 @@ from oah.core.policy.access.admission import AdmissionRules
 from oah.features.bus.services.agent_runtime import AgentRuntime
 from oah.features.bus.services.authorization import BatchAuthorizer
 from oah.features.bus.services.relay import Relay
+from oah.features.bus.sql.repository import BusRepository
 from oah.ports.store.types import SubmitLimits
 from oah.ports.telemetry import NullTelemetry
 from oah.services.maintenance.erasure import Eraser
@@ -63,19 +65,19 @@ class Bus:
         self.streams = Streams()
         self.clock = clock = SystemClock()
         shared = {"store": store, "broker": broker, "clock": clock, "ids": SystemIds()}
-        self.eraser = Eraser(**shared, blobs=store.blobs, telemetry=NullTelemetry())
+        self.eraser = Eraser(**shared, features=list_maintenance(store), blobs=store.blobs, telemetry=NullTelemetry())
         self.relay = Relay(
-            store=store.bus,
-            inbox=store.bus.inbox(RELAY),
+            store=store.open(BusRepository),
+            inbox=store.open(BusRepository).inbox(RELAY),
             clock=clock,
             signer=lambda: SIGNER,
-            authorizer=lambda: BatchAuthorizer(store.bus, store.access, clock, require_keys=False),
+            authorizer=lambda: BatchAuthorizer(store.open(BusRepository), store.access, clock, require_keys=False),
             is_agent=lambda name: True,
             max_age=None,
         )
         self.runtime = AgentRuntime(
             **shared,
-            inbox=store.bus.inbox(AGENTS),
+            inbox=store.open(BusRepository).inbox(AGENTS),
             signer=lambda: SIGNER,
             epoch=lambda: None,
             rules=AdmissionRules(),
@@ -92,7 +94,9 @@ class Bus:
         Consumer(self.streams, subscriptions, NullTelemetry(), lambda: None).step()
 
     def dispatch(self, owner):
-        Dispatcher(self.store.bus.outbox(owner), self.streams, self.clock, RetryPolicy().to_rules()).step()
+        Dispatcher(
+            self.store.open(BusRepository).outbox(owner), self.streams, self.clock, RetryPolicy().to_rules()
+        ).step()
 
     def work(self):
         replace(self.runtime).step()  # A new runtime has no pause between its scans.

@@ -11,6 +11,7 @@ from contextlib import closing
 
 from oah.core.model.forges.forge import ItemKind, ItemRef
 from oah.core.model.runs.run import RunStatus
+from oah.features.watches.sql.threads import ThreadRepository
 from tests.support.harnesses.watch_world import comments, start_pull_request
 from tests.support.mocks.github_limits import HOUR, Limits
 from tests.support.mocks.mock_forge import APP_ID
@@ -192,7 +193,7 @@ class Company:
         while not comments(pull, "status"):
             yield 5
         store = self.world.store
-        thread = store.watch_threads.get_thread(watch, ref)
+        thread = store.open(ThreadRepository).get_thread(watch, ref)
         fence = self.world.start(store.sessions.get_session(thread.review.session_id, None))
         yield REVIEW_SECONDS
         self.world.finish(fence, reply=REVIEW, files=0)

@@ -24,6 +24,8 @@ from oah.features.watches.services.poller import WatchPoller
 from oah.features.watches.services.reconciler import ThreadReconciler
 from oah.features.watches.services.sessions import WatchedSessions
 from oah.features.watches.services.setbacks import Setbacks
+from oah.features.watches.sql.definitions import WatchRepository
+from oah.features.watches.sql.threads import ThreadRepository
 from oah.ports.store.access.secrets import EncryptedSecret
 from oah.ports.store.protocol import OutputChunk, RunFence, RunFilter, Settlement, StartClaim, StartedRun, SubmitLimits
 from oah.ports.store.runs.results import AgentStep
@@ -54,7 +56,7 @@ class WatchWorld:
 
     def _access(self):
         return ForgeAccess(
-            watches=self.store.watches,
+            watches=self.store.open(WatchRepository),
             secrets=SimpleNamespace(get_secret=lambda name, workspace_id: self.secrets.get(name)),
             projects=open_projects(self.forge),
             allowed=(self.forge.origin,),
@@ -73,12 +75,12 @@ class WatchWorld:
             limits=self.limits,
             reader=SessionReader(store=store, dispatch_state=DispatchState),
         )
-        shared |= {"threads": store.watch_threads, "access": self._access()}
+        shared |= {"threads": store.open(ThreadRepository), "access": self._access()}
         reconcile = ThreadReconciler(
             sessions=sessions, console_url="http://oah", setbacks=Setbacks(self.telemetry), **shared
         )
         return WatchPoller(
-            watches=store.watches,
+            watches=store.open(WatchRepository),
             build_reconciler=lambda: reconcile,
             interval=timedelta(seconds=30),
             **shared,
@@ -115,7 +117,7 @@ class WatchWorld:
         return self.runs()[-1].input
 
     def errors(self):
-        return [each.error for each in self.store.watches.list_watches(None) if each.error]
+        return [each.error for each in self.store.open(WatchRepository).list_watches(None) if each.error]
 
     def sessions(self):
         return sorted(self.store.sessions.list_sessions(None, limit=1000).items, key=lambda each: each.id)

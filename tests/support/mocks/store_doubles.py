@@ -25,9 +25,21 @@ class RepositoryDouble:
         return self._resolve(name)
 
 
+class _OpenedDouble:
+    """A feature's repository whose methods are wrapped."""
+
+    def __init__(self, inner: Any, wrap: Callable[[str, Any], Any]) -> None:
+        self._inner, self._wrap = inner, wrap
+
+    def __getattr__(self, name: str) -> Any:
+        return self._wrap(name, getattr(self._inner, name))
+
+
 def intercept(inner: Any, name: str, wrap: Callable[[str, Any], Any]) -> Any:
     """Return ``wrap(name, method)`` for a method of ``inner``. For a repository, wrap each of its methods."""
     found = getattr(inner, name)
+    if name == "open" and hasattr(inner, "migrate"):
+        return lambda repository: _OpenedDouble(found(repository), wrap)
     if name in PORTS and not callable(found):
         return RepositoryDouble(name, lambda method: wrap(method, getattr(found, method)))
     return wrap(name, found)

@@ -6,9 +6,9 @@ from typing import get_args
 
 import pytest
 
-from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
 from oah.api.openapi.schemas import schema_of
+from oah.bootstrap.features import list_routers
 from oah.core import documents
 from oah.core.model.runs.run import RunStatus
 from tests.support.checks.response_checker import find_mismatches
@@ -16,7 +16,7 @@ from tests.support.checks.response_checker import find_mismatches
 
 @pytest.fixture(scope="module")
 def document():
-    return build_openapi(ROUTERS, "1")
+    return build_openapi(list_routers(), "1")
 
 
 @pytest.fixture(scope="module")

@@ -25,7 +25,9 @@ Pool = Annotated[str | None, Query(min_length=1, max_length=200, description="On
 def list_problems(state: ApiStateDep, caller: Caller) -> Response:
     """List the current problems, the most urgent first. A workspace's key sees only those of its workspace."""
     context = state.context
-    found = problems.list_problems(context.store, context.broker, caller.workspace_id, lease=context.lease)
+    found = problems.list_problems(
+        context.store, context.broker, caller.workspace_id, lease=context.lease, features=context.features
+    )
     return page_response(map(problems.serialize_problem, found))
 
 

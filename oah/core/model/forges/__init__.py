@@ -1,1 +1,1 @@
-"""Watched repositories, with their issues, pull requests and reviews."""
+"""Issues, pull requests and reviews, in one form for all forges."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-_METERED_LIMITS = ("max_cost_usd", "max_tokens")
-_LIMITS = (*_METERED_LIMITS, "timeout_seconds", "idle_timeout_seconds", "step_timeout_seconds", "model_timeout_seconds")
+METERED_LIMITS = ("max_cost_usd", "max_tokens")
+_LIMITS = (*METERED_LIMITS, "timeout_seconds", "idle_timeout_seconds", "step_timeout_seconds", "model_timeout_seconds")
 
 
 def read_limits(run: Mapping[str, Any]) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from oah.adapters.sql.db.database import Database
 from oah.adapters.sql.db.text import encode_json
 from oah.adapters.sql.db.transaction import Transaction
 from oah.adapters.sql.dead_letter_writer import upsert_dead_letter
-from oah.adapters.sql.maintenance.bus_requests import RUN_PROGRESS, filter_answered
+from oah.adapters.sql.maintenance.bus_requests import RUN_PROGRESS
 from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import BatchItem, SubmitBatch
 from oah.adapters.sql.schema.bus import bus_handlers, bus_routes, bus_tables
@@ -274,11 +274,6 @@ class BusRepository:
             return {
                 (row[0], row[1]): RequestProgress(ProgressState(row[2]), row[3]) for row in connection.execute(query)
             }
-
-    def is_answered(self, run_id: RunId) -> bool:
-        """Return whether an ended run's outcome is final for a caller on the bus."""
-        with self._bus.snapshot() as (connection, _):
-            return bool(filter_answered(connection, [run_id]))
 
     def follow_repetition(self, run_id: RunId, repeated: RunId) -> None:
         """Make a run's unanswered requests wait for the run that repeats it in a fork."""

@@ -12,7 +12,7 @@ from oah.core.model.changes.change import CHANGE_METADATA_KEY, Ceiling, Change, 
 from oah.core.model.repositories.repository import SESSION_PLACEHOLDER
 from oah.core.model.runs.run import RunClass
 from oah.core.policy.access.admission import AdmissionRules
-from oah.core.policy.changes.limits import _METERED_LIMITS, tighten
+from oah.core.policy.changes.limits import METERED_LIMITS, tighten
 from oah.core.policy.delegation.inheritance import AGENT_ARGUMENTS
 from oah.core.policy.runs.retry import UNATTENDED_RETRIES
 from oah.core.policy.sessions.defaults import AGENT_FIELDS
@@ -121,7 +121,7 @@ def name_branch(request: StartRequest, definition: Mapping[str, Any], number: in
 def build_run_fields(run: Mapping[str, Any], *, is_script: bool, origin: RunOrigin) -> dict[str, Any]:
     """Add a change's defaults to run fields. A script uses no model, so its usage limits apply only to repairs."""
     retries = {} if run.keys() & UNATTENDED_RETRIES.keys() else UNATTENDED_RETRIES
-    given = {name: value for name, value in run.items() if not (is_script and name in _METERED_LIMITS)}
+    given = {name: value for name, value in run.items() if not (is_script and name in METERED_LIMITS)}
     record = {"scheduled": origin is RunOrigin.SCHEDULE} | ({"named": True} if origin is RunOrigin.NAME else {})
     metadata = {**run.get("metadata", {}), CHANGE_METADATA_KEY: record}
     return {"class": RunClass.BACKGROUND.value, **retries, **given, "metadata": metadata}

@@ -19,6 +19,7 @@ from oah.features.changes.services.batches import Batches
 from oah.features.changes.services.forges import MemberForges
 from oah.features.changes.services.submitter import ChangeSubmitter, find_ceiling
 from oah.features.watches.model import Watch
+from oah.features.watches.sql.definitions import WatchRepository
 from oah.ports.store.protocol import RunFilter
 from oah.ports.store.store import Store
 from oah.services.changes.table import get_change, read_member
@@ -184,7 +185,7 @@ class ChangeActions:
             return
         self.store.changes.set_stopped(member.key, is_stopped=False)
         if watch is not None and (number := read_pull_request_number(member.pull_request_url)) is not None:
-            self.store.watches.name_items(watch.id, [ItemRef(ItemKind.PULL_REQUEST, number)])
+            self.store.open(WatchRepository).name_items(watch.id, [ItemRef(ItemKind.PULL_REQUEST, number)])
 
     def _requeue_runs(self, last: Run) -> None:
         """Requeue a session's last run, and the earlier runs that were cancelled with it, in their original order."""
@@ -238,7 +239,7 @@ class ChangeActions:
         return task
 
     def _list_watches(self) -> dict[str, Watch]:
-        return {each.name: each for each in self.store.watches.list_watches(self.workspace_id)}
+        return {each.name: each for each in self.store.open(WatchRepository).list_watches(self.workspace_id)}
 
 
 def _report(member: Member, result: Result, detail: str) -> Report:

@@ -19,6 +19,7 @@ from oah.features.changes.services.batches import Batches, explain, find_wait
 from oah.features.changes.services.forges import MemberForges
 from oah.features.changes.services.submitter import ChangeSubmitter, find_ceiling
 from oah.features.watches.model import Watch
+from oah.features.watches.sql.definitions import WatchRepository
 from oah.ports.store.protocol import NewRun
 from oah.ports.store.store import Store
 from oah.services.changes.table import read_member, read_members
@@ -93,7 +94,7 @@ class ChangeStarter:
         The request must already be validated.
         """
         definitions = self.store.repositories.list_repositories(request.workspace_id)
-        watches = {each.name: each for each in self.store.watches.list_watches(request.workspace_id)}
+        watches = {each.name: each for each in self.store.open(WatchRepository).list_watches(request.workspace_id)}
 
         def act(name: str) -> Report:
             key = MemberKey(request.workspace_id, request.name, name)

@@ -92,17 +92,6 @@ def build_firings(submitter: ChangeSubmitter) -> ChangeFirings:
     return ChangeFirings(store=submitter.store, starter=starter)
 
 
-def list_active_schedules(store: Store, workspace_id: WorkspaceId, name: str) -> list[str]:
-    """Return the names of the schedules that will start a change again."""
-    names: list[str] = []
-    cursor = None
-    while True:
-        page = store.schedules.list_schedules(workspace_id, cursor=cursor)
-        names += [each.name for each in page.items if each.template.get("change") == name and not each.paused]
-        if (cursor := page.next_cursor) is None:
-            return names
-
-
 def _read_template(
     workspace_id: WorkspaceId, template: Mapping[str, Any], *, by: str
 ) -> tuple[StartRequest, list[str]]:

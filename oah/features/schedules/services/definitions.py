@@ -24,6 +24,8 @@ from oah.errors import Conflict, InvalidRequest, LeaseError, Unavailable
 from oah.features.schedules.model import Firing, Schedule
 from oah.features.schedules.services.change_firings import ChangeFirings
 from oah.features.schedules.services.cron_times import CronSimTimes
+from oah.features.schedules.sql.definitions import ScheduleRepository
+from oah.features.schedules.sql.firings import FiringRepository
 from oah.features.schedules.sql.records import DueRun, KeyedTarget, NewSchedule
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
@@ -76,7 +78,7 @@ class ScheduleService:
         """
         self.times.validate(request.cron, request.timezone)
         refuse_long_steps(request.cron)
-        return self.store.schedules.create_schedule(
+        return self.store.open(ScheduleRepository).create_schedule(
             NewSchedule(
                 id=self.ids.new("sch"),
                 workspace_id=request.workspace_id,
@@ -100,10 +102,10 @@ class ScheduleService:
         Changing its timing or resuming it recomputes the next fire time from now. Raises the same errors as `create`.
         """
         for tries in count(1):
-            before = self.store.schedules.get_schedule(named, workspace_id)
+            before = self.store.open(ScheduleRepository).get_schedule(named, workspace_id)
             values = self._prepare_changes(before, changes)
             try:
-                return self.store.schedules.update_schedule(
+                return self.store.open(ScheduleRepository).update_schedule(
                     before.id, workspace_id, values, by=by, seen=before.updated_at
                 )
             except Conflict as error:  # derived values need a fresh read
@@ -117,9 +119,9 @@ class ScheduleService:
         A repeated idempotency `key` returns its first firing. Raises `NotFound` or any submit error.
         """
         admission.validate_idempotency_key(key)
-        schedule = self.store.schedules.get_schedule(named, workspace_id)
+        schedule = self.store.open(ScheduleRepository).get_schedule(named, workspace_id)
         due = self.prepare_firing(replace(schedule, overlap=Overlap.QUEUE), self.database_now(), by=by)
-        result = self.store.firings.trigger(schedule, due, limits=self.limits, by=by, key=key)
+        result = self.store.open(FiringRepository).trigger(schedule, due, limits=self.limits, by=by, key=key)
         if result.accepted is not None:
             self.enqueue(result.accepted)
         if isinstance(due, DueChange):  # Start its first repositories at once. The leader starts any that are left.

@@ -17,6 +17,7 @@ from oah.errors import Conflict, InvalidRequest, RequestError
 from oah.features.schedules.model import Firing, FiringOutcome, Schedule, build_refused_firing
 from oah.features.schedules.rules.firing import FiringPlan, ScheduleRules, ScheduleView, plan_firing
 from oah.features.schedules.services.definitions import ScheduleService
+from oah.features.schedules.sql.firings import FiringRepository
 from oah.features.schedules.sql.records import DueRun, DueSchedule
 from oah.ports.store.changes import DueChange
 from oah.ports.telemetry import Telemetry
@@ -60,7 +61,7 @@ class CronScheduler:
 
     def __call__(self, should_continue: Callable[[], bool] = lambda: True) -> bool:
         """Fire one batch and return whether more may be due. Raises `Unavailable`."""
-        now, due = self.service.store.firings.list_due_schedules(limit=BATCH_SIZE)
+        now, due = self.service.store.open(FiringRepository).list_due_schedules(limit=BATCH_SIZE)
         since = self.backlog.since(now, self.rules.catch_up)
         more = len(due) == BATCH_SIZE
         for each in due:
@@ -112,7 +113,7 @@ class CronScheduler:
         *,
         following: datetime | None,
     ) -> None:
-        fired = self.service.store.firings.fire(
+        fired = self.service.store.open(FiringRepository).fire(
             schedule, firings, due=due, next_at=following, limits=self.service.limits, keep=MAX_STORED_FIRINGS
         )
         if fired is None:

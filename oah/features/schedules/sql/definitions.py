@@ -18,6 +18,7 @@ from oah.adapters.sql.db.rows import decode_object, to_datetime, to_optional_dat
 from oah.adapters.sql.db.session_fields import RUN_TEMPLATE, SESSION_TEMPLATE
 from oah.adapters.sql.db.text import require_storable
 from oah.adapters.sql.db.transaction import Repository
+from oah.adapters.sql.maintenance.keyed_schedules import STORED_KEY
 from oah.adapters.sql.schema.fleet import schedule_firings, schedules
 from oah.adapters.sql.schema.runs import workspaces
 from oah.core.model.fields import RUN_SHAPE, SESSION_FIELDS, SESSION_SHAPE
@@ -30,9 +31,7 @@ from oah.features.schedules.sql.records import NewSchedule
 from oah.ports.store.types import Page
 
 UPDATABLE_FIELDS = frozenset({"name", "cron", "timezone", "overlap", "session_id", "template", "paused", "next_at"})
-_KEY = "require_key"
-"""The stored name of a session key. An earlier release refuses the firing, instead of starting a new conversation."""
-_SESSION_SHAPE = Shape({*SESSION_FIELDS, "change", _KEY, "update"}, SESSION_SHAPE.parts)
+_SESSION_SHAPE = Shape({*SESSION_FIELDS, "change", STORED_KEY, "update"}, SESSION_SHAPE.parts)
 _TEMPLATE = Document(schedules.c.template, Shape({"session", "run"}, {"session": _SESSION_SHAPE, "run": RUN_SHAPE}))
 _PARTS = {"session": SESSION_TEMPLATE, "run": RUN_TEMPLATE}
 
@@ -221,14 +220,16 @@ def _encode(template: Mapping[str, Any]) -> dict[str, Any]:
     if "change" in stored:
         stored["session"] = {**stored["session"], "change": stored.pop("change")}
     if "key" in (stored.get("session") or ()):
-        stored["session"] = {_KEY if name == "key" else name: value for name, value in stored["session"].items()}
+        stored["session"] = {STORED_KEY if name == "key" else name: value for name, value in stored["session"].items()}
     return stored
 
 
 def _decode(stored: Mapping[str, Any]) -> dict[str, Any]:
-    if isinstance(session := stored.get("session"), dict) and _KEY in session:
-        template = _decode({**stored, "session": {name: value for name, value in session.items() if name != _KEY}})
-        template["session"] |= {"key": session[_KEY], **pick(session, ["update"])}
+    if isinstance(session := stored.get("session"), dict) and STORED_KEY in session:
+        template = _decode(
+            {**stored, "session": {name: value for name, value in session.items() if name != STORED_KEY}}
+        )
+        template["session"] |= {"key": session[STORED_KEY], **pick(session, ["update"])}
         return template
     template = {name: part.decode(stored[name]) for name, part in _PARTS.items() if stored.get(name) is not None}
     if "change" in (stored.get("session") or ()):

@@ -22,12 +22,14 @@ from oah.adapters.sql.runs.sessions import insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schema.fleet import FIRING, schedule_firings, schedules
 from oah.adapters.sql.schema.runs import ACTIVE, runs
-from oah.core.model.ids import RunId
+from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.runs.overlap import Overlap
 from oah.core.model.runs.run import RunStatus
 from oah.errors import NotFound, RequestError
 from oah.features.schedules.model import WITH_RUN, Firing, FiringOutcome, Schedule, build_refused_firing
+from oah.features.schedules.rules.stalled import FruitlessFirings
 from oah.features.schedules.sql.definitions import audit_schedule, schedule_from_row
+from oah.features.schedules.sql.fruitless import read_fruitless_firings
 from oah.features.schedules.sql.records import DueRun, DueSchedule, FireResult, NextFiring
 from oah.ports.store.changes import DueChange
 from oah.ports.store.protocol import AcceptedRun, SubmitLimits
@@ -73,6 +75,12 @@ class FiringRepository(Repository):
         with self._database.read() as connection:
             found = [NextFiring(**row) for row in connection.execute(statement).mappings()]
             return connection.execute(select(now())).scalar_one(), found
+
+    def list_fruitless(self, workspace_id: WorkspaceId | None, at: datetime) -> list[FruitlessFirings]:
+        """List the schedules whose latest firings have produced no run."""
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            return read_fruitless_firings(connection, workspace_id, at)
 
     def move_back(self, stored: NextFiring, *, to: datetime) -> bool:
         """Give a schedule an earlier next time, and delete its future firings without a run, so that those times fire.

@@ -22,6 +22,8 @@ from oah.features.watches.rules.automatic_reviews import describe_backlog
 from oah.features.watches.rules.setup import describe_withheld, is_signed, list_risks, require_model, restrict_to_review
 from oah.features.watches.services.access import ForgeAccess, identify
 from oah.features.watches.services.preparation import list_bound_secrets
+from oah.features.watches.sql.definitions import WatchRepository
+from oah.features.watches.sql.threads import ThreadRepository
 from oah.ports.clock import Clock, Ids
 from oah.ports.forge_projects import Project
 from oah.ports.store.store import Store
@@ -66,7 +68,9 @@ class WatchService:
         except AgentError as error:
             message = f"cannot watch {name}: {error.message}"
             raise InvalidRequest(message, code="cannot_watch", hint=error.hint) from None
-        earlier = next((each for each in self.store.watches.list_watches(workspace_id) if each.name == name), None)
+        earlier = next(
+            (each for each in self.store.open(WatchRepository).list_watches(workspace_id) if each.name == name), None
+        )
         watch = Watch(
             id=self.ids.new("wat"),
             workspace_id=workspace_id,
@@ -82,7 +86,7 @@ class WatchService:
             since=info.now,
             cursor=info.now,
         )
-        return StartedWatch(self.store.watches.put_watch(watch, by=by), has_label)
+        return StartedWatch(self.store.open(WatchRepository).put_watch(watch, by=by), has_label)
 
     def list_warnings(self, watch: Watch) -> list[str]:
         """Return what is unsafe or wrong about the sessions that a watch would create now."""
@@ -100,7 +104,10 @@ class WatchService:
             warnings = describe_withheld(session, restrict_to_review(session, self.rules, bound_secrets=bound_secrets))
         except InvalidRequest as error:
             warnings = [f"{error.message}; {error.hint}"]
-        return [*warnings, *describe_backlog(self.store.watch_threads.list_active_threads(watch), self.clock.now())]
+        return [
+            *warnings,
+            *describe_backlog(self.store.open(ThreadRepository).list_active_threads(watch), self.clock.now()),
+        ]
 
     def receive_webhook(self, watch_id: str, headers: Mapping[str, str], body: bytes) -> None:
         """Verify a forge's webhook, and make the poller read the issue or pull request that it names sooner.
@@ -110,21 +117,25 @@ class WatchService:
         An organisation's webhook also names other repositories. It wakes their watches if they are in the same
         workspace, or if their own secret has signed it too.
         """
-        watch = self.store.watches.find_watch(watch_id)
+        watch = self.store.open(WatchRepository).find_watch(watch_id)
         if watch is None or not is_signed(self._read_webhook_secret(watch) or "", headers, body):
             raise Unauthorized("the webhook has no valid signature for a watched repository")
         delivery = deliveries.parse_delivery(body)
-        target = self.store.watches.find_by_project(f"{watch.forge}#{delivery.project}") if delivery.project else watch
+        target = (
+            self.store.open(WatchRepository).find_by_project(f"{watch.forge}#{delivery.project}")
+            if delivery.project
+            else watch
+        )
         if target is None:
             return
         is_related = target.workspace_id == watch.workspace_id
         if not (is_related or is_signed(self._read_webhook_secret(target) or "", headers, body)):
             return
-        threads = [] if delivery.item else self.store.watch_threads.list_active_threads(target)
+        threads = [] if delivery.item else self.store.open(ThreadRepository).list_active_threads(target)
         if named := deliveries.list_named_items(delivery, threads):
-            self.store.watches.name_items(target.id, named)
+            self.store.open(WatchRepository).name_items(target.id, named)
         if deliveries.needs_survey(delivery, threads):
-            self.store.watches.wake(target.id)
+            self.store.open(WatchRepository).wake(target.id)
 
     def _read_webhook_secret(self, watch: Watch) -> str | None:
         if watch.webhook_secret is None:

@@ -20,6 +20,7 @@ from oah.features.watches.services.briefing import Briefing, BriefingBuilder
 from oah.features.watches.services.observer import Observer
 from oah.features.watches.services.preparation import SessionPreparer
 from oah.features.watches.services.setbacks import Setbacks
+from oah.features.watches.sql.definitions import WatchRepository
 from oah.ports.store.types import AcceptedRun, NewRun
 from oah.ports.telemetry import NullTelemetry
 from oah.services.runs import submit
@@ -43,7 +44,9 @@ class ReviewTrials:
         """
         preparer = self.preparer
         store = preparer.store
-        watch = next((each for each in store.watches.list_watches(workspace_id) if each.name == name), None)
+        watch = next(
+            (each for each in store.open(WatchRepository).list_watches(workspace_id) if each.name == name), None
+        )
         if watch is None:
             raise NotFound(f"repository {name} is not watched", hint=f"run `oah repo set {name} --watch`")
         try:

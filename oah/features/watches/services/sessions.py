@@ -30,6 +30,7 @@ from oah.features.watches.services.briefing import Briefing
 from oah.features.watches.services.change_repairs import adopt_session, is_stopped
 from oah.features.watches.services.facts import SessionReader
 from oah.features.watches.services.preparation import SessionPreparer
+from oah.features.watches.sql.threads import ThreadRepository
 from oah.ports.broker.protocol import Broker
 from oah.ports.clock import Clock, Ids
 from oah.ports.store.protocol import SubmitLimits
@@ -61,7 +62,7 @@ class WatchedSessions:
     def list_proposals(self, watch: Watch, threads: Sequence[Thread]) -> list[Proposal]:
         """List the sessions that may have a pull request and can take its reviews. `threads` are the active ones."""
         created = {each.session_id for each in threads if each.created}
-        found = self.store.watch_threads.list_proposals(watch, without_agents=list_script_agents(self.rules))
+        found = self.store.open(ThreadRepository).list_proposals(watch, without_agents=list_script_agents(self.rules))
         return [replace(each, created=each.session_id in created) for each in found]
 
     def submit(self, watch: Watch, item: Item, briefing: Briefing) -> Thread | None:
@@ -113,7 +114,7 @@ class WatchedSessions:
             thread = replace(thread, review=Review(session_id, item.head), run_id=run.id)
         else:
             thread = replace(thread, session_id=session_id, run_id=run.id)
-        stored = self.store.watch_threads.submit_run(
+        stored = self.store.open(ThreadRepository).submit_run(
             watch, thread, run, session=session, files=briefing.files, limits=self.limits
         )
         if stored is None:

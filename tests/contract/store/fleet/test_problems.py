@@ -16,7 +16,7 @@ from tests.support.servers.servers_redis import FakeServer
 @pytest.fixture
 def find(store_driver):
     def find(workspace=None):
-        found = list_problems(store_driver.store, broker, workspace, lease=timedelta(hours=1))
+        found = list_problems(store_driver.store, broker, workspace, lease=timedelta(hours=1), features=())
         return [(each.kind, each.culprit, each.runs) for each in found if each.culprit]
 
     with closing(FakeServer().broker()) as broker:

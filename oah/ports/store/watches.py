@@ -1,3 +1,0 @@
-"""Storage for watched repositories, their cursors and their threads."""
-
-from __future__ import annotations
