@@ -66,12 +66,8 @@ def run_relay(settings: Settings) -> int:
 
 def build_relay(resources: ProcessResources) -> list[Loop]:
     """Build the two loops that run the relay and the built-in runtime. Nothing connects until they start."""
-    settings, store, clock, telemetry = (
-        resources.settings,
-        resources.store.open(BusRepository),
-        resources.clock,
-        resources.telemetry,
-    )
+    settings, clock, telemetry = resources.settings, resources.clock, resources.telemetry
+    store = resources.store.open(BusRepository)
     transport = open_transport(resolve_bus_url(settings))
     signer = cache(lambda: Signer.from_secret(store.signing_secret()))
     relay, runtime = _build_relay_service(resources, signer), _build_runtime(resources, signer)
@@ -94,14 +90,15 @@ def build_relay(resources: ProcessResources) -> list[Loop]:
 
 def _build_relay_service(resources: ProcessResources, signer: Callable[[], Signer]) -> Relay:
     store, clock = resources.store, resources.clock
+    bus = store.open(BusRepository)
     require_keys = resources.settings.auth is not AuthMode.OFF
     retention = {step.kind: step.age for step in plan_pruning(build_retention_rules(resources.settings))}
     return Relay(
-        store=store.open(BusRepository),
-        inbox=store.open(BusRepository).inbox(RELAY),
+        store=bus,
+        inbox=bus.inbox(RELAY),
         clock=clock,
         signer=signer,
-        authorizer=lambda: BatchAuthorizer(store.open(BusRepository), store.access, clock, require_keys=require_keys),
+        authorizer=lambda: BatchAuthorizer(bus, store.access, clock, require_keys=require_keys),
         is_agent=_build_agent_lookup(resources),
         max_age=retention.get(RetentionKind.BUS_MESSAGES),
     )

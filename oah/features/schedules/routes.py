@@ -132,11 +132,8 @@ def list_schedules(
 @router.get("/schedules/{schedule_id}", **returns(documents.Schedule), **needs_scope(Scope.READ))
 def get_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Get a schedule by ID or name."""
-    return json_response(
-        schedule_document(
-            caller, state.context.store.open(ScheduleRepository).get_schedule(schedule_id, caller.workspace_id)
-        )
-    )
+    schedule = state.context.store.open(ScheduleRepository).get_schedule(schedule_id, caller.workspace_id)
+    return json_response(schedule_document(caller, schedule))
 
 
 @router.patch("/schedules/{schedule_id}", **returns(documents.Schedule), **needs_scope(Scope.RUN))
@@ -156,14 +153,9 @@ def update_schedule(schedule_id: PathId, body: ScheduleChanges, state: ApiStateD
 @router.delete("/schedules/{schedule_id}", **returns(documents.Schedule), **needs_scope(Scope.RUN))
 def delete_schedule(schedule_id: PathId, state: ApiStateDep, caller: Caller) -> Response:
     """Delete a schedule but keep its runs."""
-    return json_response(
-        schedule_document(
-            caller,
-            state.context.store.open(ScheduleRepository).delete_schedule(
-                schedule_id, caller.workspace_id, by=caller.actor
-            ),
-        )
-    )
+    schedules = state.context.store.open(ScheduleRepository)
+    deleted = schedules.delete_schedule(schedule_id, caller.workspace_id, by=caller.actor)
+    return json_response(schedule_document(caller, deleted))
 
 
 @router.post("/schedules/{schedule_id}/trigger", **returns(documents.Firing, 202), **needs_scope(Scope.RUN))
@@ -183,9 +175,8 @@ def list_firings(
     """List a schedule's firings and their outcomes, newest first."""
     store = state.context.store
     schedule = store.open(ScheduleRepository).get_schedule(schedule_id, caller.workspace_id)
-    firings, next_cursor = offset_page(
-        lambda count: store.open(FiringRepository).firings(schedule.id, limit=count), cursor, limit
-    )
+    history = store.open(FiringRepository)
+    firings, next_cursor = offset_page(lambda count: history.firings(schedule.id, limit=count), cursor, limit)
     return page_response(map(firing_document, firings), next_cursor)
 
 

@@ -55,9 +55,8 @@ def unwatch_repository(name: Name, state: ApiStateDep, caller: Caller, workspace
     store = state.context.store
     workspace_id = workspaces.resolve(store.access, workspace, caller.workspace_id)
     admission.validate_name(name, field_name="repository")
-    return json_response(
-        _document(caller, store.open(WatchRepository).delete_watch(workspace_id, name, by=caller.actor), [])
-    )
+    deleted = store.open(WatchRepository).delete_watch(workspace_id, name, by=caller.actor)
+    return json_response(_document(caller, deleted, []))
 
 
 @router.post("/repositories/{name}/review-trials", **returns(documents.RunReceipt, 202), **needs_scope(Scope.RUN))

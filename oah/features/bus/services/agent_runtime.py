@@ -73,6 +73,10 @@ class AgentRuntime:
     pool: str
     _scan_at: float = field(default=float("-inf"), init=False)
 
+    @property
+    def _bus(self) -> BusRepository:
+        return self.store.open(BusRepository)
+
     def admit(self, deliveries: Sequence[Delivery]) -> list[Arrival]:
         """Accept only messages that a relay has signed, so that broker access alone cannot start a run."""
         signer, error = self.signer(), Unauthorized("the message was not forwarded by a relay")
@@ -108,7 +112,7 @@ class AgentRuntime:
 
     def _dismiss_quarantined(self, actors: Mapping[tuple[str, str], str]) -> None:
         """End the quarantine of cancelled requests' runs, so that no requeue executes them."""
-        for key, (state, run_id) in self.store.open(BusRepository).find_progress({key[1] for key in actors}).items():
+        for key, (state, run_id) in self._bus.find_progress({key[1] for key in actors}).items():
             if key in actors and run_id is not None and state is ProgressState.QUARANTINED:
                 with suppress(RequestError):  # An operator was faster.
                     self.store.dead_letters.dismiss_run(RunId(run_id), None, by=actors[key])
@@ -130,7 +134,7 @@ class AgentRuntime:
                 live.append(request)
         runs, rejections = self._prepare_runs(live)
         answers += rejections
-        accepted, refused = self.store.open(BusRepository).start_runs(runs, self.limits)
+        accepted, refused = self._bus.start_runs(runs, self.limits)
         with suppress(Unavailable, LeaseError):  # The controller enqueues committed runs that Redis has missed.
             if epoch := submit.enqueue_accepted(self.broker, self.store, self.epoch(), accepted):
                 self.store.submissions.mark_enqueued([each.run.id for each in accepted if not each.replayed], epoch)
@@ -144,7 +148,7 @@ class AgentRuntime:
         Requests with the same workspace, agent and `route` share a session. If that session does not exist, it is
         created here, but only for a valid request.
         """
-        session_ids = self.store.open(BusRepository).find_sessions({_route_key(request) for request in requests})
+        session_ids = self._bus.find_sessions({_route_key(request) for request in requests})
         proposed: dict[RouteKey, Session] = {}
         valid, runs, rejections = [], [], []
         for request in requests:
@@ -161,7 +165,7 @@ class AgentRuntime:
                 proposed.setdefault(key, session)
             valid.append((request, session, run))
         if proposed:
-            session_ids |= self.store.open(BusRepository).create_sessions(proposed)
+            session_ids |= self._bus.create_sessions(proposed)
         for request, session, run in valid:
             session_id = session_ids[_route_key(request)]
             if session is not None and (conflict := self._find_conflict(request.envelope, session, session_id)):
@@ -228,7 +232,7 @@ class AgentRuntime:
         started = self.clock.monotonic()
         if started < self._scan_at:
             return False
-        ended = self.store.open(BusRepository).ended_runs()
+        ended = self._bus.ended_runs()
         if len(ended) < BATCH_SIZE:
             now = self.clock.monotonic()
             self._scan_at = now + min((now - started) * SCAN_PAUSE_FACTOR, MAX_SCAN_PAUSE_SECONDS)

@@ -70,6 +70,10 @@ class ScheduleService:
     limits: SubmitLimits = field(default_factory=SubmitLimits)
     agents: Callable[[str], frozenset[str]] | None = None
 
+    @property
+    def _schedules(self) -> ScheduleRepository:
+        return self.store.open(ScheduleRepository)
+
     def create(self, request: ScheduleRequest, *, by: str) -> Schedule:
         """Validate and store a schedule.
 
@@ -78,7 +82,7 @@ class ScheduleService:
         """
         self.times.validate(request.cron, request.timezone)
         refuse_long_steps(request.cron)
-        return self.store.open(ScheduleRepository).create_schedule(
+        return self._schedules.create_schedule(
             NewSchedule(
                 id=self.ids.new("sch"),
                 workspace_id=request.workspace_id,
@@ -102,12 +106,10 @@ class ScheduleService:
         Changing its timing or resuming it recomputes the next fire time from now. Raises the same errors as `create`.
         """
         for tries in count(1):
-            before = self.store.open(ScheduleRepository).get_schedule(named, workspace_id)
+            before = self._schedules.get_schedule(named, workspace_id)
             values = self._prepare_changes(before, changes)
             try:
-                return self.store.open(ScheduleRepository).update_schedule(
-                    before.id, workspace_id, values, by=by, seen=before.updated_at
-                )
+                return self._schedules.update_schedule(before.id, workspace_id, values, by=by, seen=before.updated_at)
             except Conflict as error:  # derived values need a fresh read
                 if error.code != "schedule_changed" or tries == MAX_UPDATE_ATTEMPTS:
                     raise
@@ -119,7 +121,7 @@ class ScheduleService:
         A repeated idempotency `key` returns its first firing. Raises `NotFound` or any submit error.
         """
         admission.validate_idempotency_key(key)
-        schedule = self.store.open(ScheduleRepository).get_schedule(named, workspace_id)
+        schedule = self._schedules.get_schedule(named, workspace_id)
         due = self.prepare_firing(replace(schedule, overlap=Overlap.QUEUE), self.database_now(), by=by)
         result = self.store.open(FiringRepository).trigger(schedule, due, limits=self.limits, by=by, key=key)
         if result.accepted is not None:

@@ -48,6 +48,14 @@ class WatchService:
     rules: admission.AdmissionRules
     agents: Callable[[str], frozenset[str]] | None = None
 
+    @property
+    def _watches(self) -> WatchRepository:
+        return self.store.open(WatchRepository)
+
+    @property
+    def _threads(self) -> ThreadRepository:
+        return self.store.open(ThreadRepository)
+
     def start(self, workspace_id: WorkspaceId, name: str, spec: WatchSpec, *, by: str) -> StartedWatch:
         """Verify the token and the session's options, then watch a repository or change its watch.
 
@@ -68,9 +76,7 @@ class WatchService:
         except AgentError as error:
             message = f"cannot watch {name}: {error.message}"
             raise InvalidRequest(message, code="cannot_watch", hint=error.hint) from None
-        earlier = next(
-            (each for each in self.store.open(WatchRepository).list_watches(workspace_id) if each.name == name), None
-        )
+        earlier = next((each for each in self._watches.list_watches(workspace_id) if each.name == name), None)
         watch = Watch(
             id=self.ids.new("wat"),
             workspace_id=workspace_id,
@@ -86,7 +92,7 @@ class WatchService:
             since=info.now,
             cursor=info.now,
         )
-        return StartedWatch(self.store.open(WatchRepository).put_watch(watch, by=by), has_label)
+        return StartedWatch(self._watches.put_watch(watch, by=by), has_label)
 
     def list_warnings(self, watch: Watch) -> list[str]:
         """Return what is unsafe or wrong about the sessions that a watch would create now."""
@@ -104,10 +110,7 @@ class WatchService:
             warnings = describe_withheld(session, restrict_to_review(session, self.rules, bound_secrets=bound_secrets))
         except InvalidRequest as error:
             warnings = [f"{error.message}; {error.hint}"]
-        return [
-            *warnings,
-            *describe_backlog(self.store.open(ThreadRepository).list_active_threads(watch), self.clock.now()),
-        ]
+        return [*warnings, *describe_backlog(self._threads.list_active_threads(watch), self.clock.now())]
 
     def receive_webhook(self, watch_id: str, headers: Mapping[str, str], body: bytes) -> None:
         """Verify a forge's webhook, and make the poller read the issue or pull request that it names sooner.
@@ -117,25 +120,21 @@ class WatchService:
         An organisation's webhook also names other repositories. It wakes their watches if they are in the same
         workspace, or if their own secret has signed it too.
         """
-        watch = self.store.open(WatchRepository).find_watch(watch_id)
+        watch = self._watches.find_watch(watch_id)
         if watch is None or not is_signed(self._read_webhook_secret(watch) or "", headers, body):
             raise Unauthorized("the webhook has no valid signature for a watched repository")
         delivery = deliveries.parse_delivery(body)
-        target = (
-            self.store.open(WatchRepository).find_by_project(f"{watch.forge}#{delivery.project}")
-            if delivery.project
-            else watch
-        )
+        target = self._watches.find_by_project(f"{watch.forge}#{delivery.project}") if delivery.project else watch
         if target is None:
             return
         is_related = target.workspace_id == watch.workspace_id
         if not (is_related or is_signed(self._read_webhook_secret(target) or "", headers, body)):
             return
-        threads = [] if delivery.item else self.store.open(ThreadRepository).list_active_threads(target)
+        threads = [] if delivery.item else self._threads.list_active_threads(target)
         if named := deliveries.list_named_items(delivery, threads):
-            self.store.open(WatchRepository).name_items(target.id, named)
+            self._watches.name_items(target.id, named)
         if deliveries.needs_survey(delivery, threads):
-            self.store.open(WatchRepository).wake(target.id)
+            self._watches.wake(target.id)
 
     def _read_webhook_secret(self, watch: Watch) -> str | None:
         if watch.webhook_secret is None:

@@ -44,9 +44,8 @@ class ReviewTrials:
         """
         preparer = self.preparer
         store = preparer.store
-        watch = next(
-            (each for each in store.open(WatchRepository).list_watches(workspace_id) if each.name == name), None
-        )
+        watches = store.open(WatchRepository).list_watches(workspace_id)
+        watch = next((each for each in watches if each.name == name), None)
         if watch is None:
             raise NotFound(f"repository {name} is not watched", hint=f"run `oah repo set {name} --watch`")
         try:
