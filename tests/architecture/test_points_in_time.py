@@ -7,7 +7,7 @@ import click
 import pytest
 from pydantic import BaseModel, TypeAdapter
 
-from oah.api.all_routes import ROUTERS
+from oah.bootstrap.features import list_routers
 from oah.cli.main import oah
 from oah.cli.parsing.arguments import FUTURE_TIME
 from oah.core.parsing.values import parse_timestamp
@@ -49,7 +49,7 @@ def list_fields(name, field, seen):
 
 def list_request_fields():
     seen = set()
-    for route in (route for router in ROUTERS for route in router.routes):
+    for route in (route for router in list_routers() for route in router.routes):
         pending = [route.dependant]
         while pending:
             dependant = pending.pop()

@@ -7,11 +7,12 @@ from contextlib import closing
 
 import pytest
 
-from oah.api.all_routes import ROUTERS
 from oah.api.openapi.document import build_openapi
+from oah.bootstrap.features import list_routers
 from oah.core.specs.base import Body
 from oah.core.specs.session import BusSession
 from oah.errors import InvalidRequest
+from oah.features.schedules.sql.definitions import ScheduleRepository
 from tests.support.harnesses.api import deploy
 from tests.support.servers.servers_redis import FakeServer
 from tests.support.source import PACKAGE, files, name, nodes, tree
@@ -50,7 +51,7 @@ def list_model_bodies(model):
 
 
 def list_requests():
-    document = build_openapi(ROUTERS, "1")
+    document = build_openapi(list_routers(), "1")
     for path, operations in document["paths"].items():
         for method, operation in operations.items() if path not in TAKE_A_VALUE else ():
             schema = operation.get("requestBody", {}).get("content", {}).get("application/json", {}).get("schema", {})
@@ -79,7 +80,7 @@ def test_stored_definitions_with_a_credential_still_work(api):
     api.store.repositories.put_repository("default", "shop", {"url": URL, "env": env}, by="old")
     schedule = client.create_schedule("old", "@yearly", session={"agent": "shell"}, run={"input": "true"})
     template = {"session": {"agent": "shell", "env": env}, "run": {"input": "true"}}
-    api.store.schedules.update_schedule(schedule["id"], None, {"template": template}, by="old")
+    api.store.open(ScheduleRepository).update_schedule(schedule["id"], None, {"template": template}, by="old")
     api.store.access.update_workspace("default", {"defaults": {"env": {"B": {"secret": TOKEN}}}}, by="old")
 
     assert client.update_repository("shop", check="true")["env"] == env
