@@ -1,7 +1,5 @@
 """Command-line entry point: `python -m benchmarks [NAME] [--quick]`."""
 
-from __future__ import annotations
-
 import click
 
 from benchmarks import (

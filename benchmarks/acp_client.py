@@ -1,7 +1,5 @@
 """Run one turn of an ACP adapter with only the standard library: `acp_client.py PROMPT COMMAND...`."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

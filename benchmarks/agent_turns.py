@@ -4,8 +4,6 @@ A turn is ordered within its session. It has tool calls, pieces of text and usag
 See `benchmarks.workload`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import defaultdict

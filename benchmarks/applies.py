@@ -3,8 +3,6 @@
 Each release applies the same turns to its own checkout, in a process of its own. Every turn edits all files again.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

@@ -9,8 +9,6 @@ The bus is measured on each of `--brokers`. NATS and RocketMQ need root and `mak
 through a port forwarder and stores in memory, so no broker waits for a disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

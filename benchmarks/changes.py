@@ -4,8 +4,6 @@ Each change clones a new repository over HTTP, edits one line, runs a check, com
 the worker with all of its processes, until it is quiet again. The git server is not counted on either side.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tempfile

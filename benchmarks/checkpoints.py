@@ -5,8 +5,6 @@ the same time, each on one core. A later turn loses its worker and its disk. Its
 attempt until the agent's process exists.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Compare OAH's throughput and latency with other job queues that commit every job to the same PostgreSQL."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """Measure how the console and search scale on PostgreSQL: `python -m benchmarks.console`. Needs Chromium."""
 
-from __future__ import annotations
-
 import statistics
 from functools import partial
 from pathlib import Path

@@ -3,8 +3,6 @@
 It needs `nats-server`, from `make system-packages`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil

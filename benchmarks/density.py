@@ -1,7 +1,5 @@
 """Measure what live agents cost one worker, and what an idle `oah up` uses."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

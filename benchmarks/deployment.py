@@ -1,7 +1,5 @@
 """Run OAH as separate processes on PostgreSQL and Valkey, and drive it through the SDK."""
 
-from __future__ import annotations
-
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence

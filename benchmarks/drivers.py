@@ -1,7 +1,5 @@
 """Compare the CPU time and the memory of a directly driven agent with the program alone and with its ACP adapter."""
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import tempfile

@@ -4,8 +4,6 @@ The floor of a command is a Python process that loads httpx and click and makes 
 same work locally: `tar | tar`, `git apply` or `git reset`. The floor of a bus request is a submit over HTTP.
 """
 
-from __future__ import annotations
-
 import io
 import itertools
 import os

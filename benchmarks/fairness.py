@@ -9,8 +9,6 @@ The neighbours are real processes on PostgreSQL. For each case, the benchmark re
 from submit to start, and its ratio to the median of the runs that the workspace had alone just before and after.
 """
 
-from __future__ import annotations
-
 import argparse
 import heapq
 import itertools

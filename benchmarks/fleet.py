@@ -1,7 +1,5 @@
 """Load a fleet with long runs that stream text and steps to viewers, then kill half of its workers."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

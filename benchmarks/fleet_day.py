@@ -8,8 +8,6 @@ A run counts as stalled if it stays queued for one step while a worker reports r
 invariant I13 in docs/explanation/guarantees.md.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

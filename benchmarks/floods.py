@@ -6,8 +6,6 @@ Each round runs a turn with the given amount of output, and one with four times 
 and quadratic cost gives 16. The benchmark fails if a median ratio exceeds 8.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

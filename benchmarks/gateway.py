@@ -5,8 +5,6 @@ Usage: `python -m benchmarks.gateway [--mailboxes 10000] [--readers 1000]`.
 Starts an API, a controller and a gateway on SQLite and the embedded broker in a temporary directory. Prints JSON.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -1,7 +1,5 @@
 """Measure how the cost of common operations changes with the number of queued runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from statistics import median

@@ -4,8 +4,6 @@ Run it with `python -m benchmarks.harmful_runs`. The recovery decisions and the 
 Time advances in seconds. A lost run continues from where it was, and a harmful run strikes again in every attempt.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

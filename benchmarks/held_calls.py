@@ -4,8 +4,6 @@ Two warm sessions of each real agent alternate turns of ten calls, with and with
 once.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from pathlib import Path

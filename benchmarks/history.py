@@ -1,7 +1,5 @@
 """Fill PostgreSQL with old sessions, and explain the statements that OAH sends to it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

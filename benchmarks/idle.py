@@ -1,7 +1,5 @@
 """Compare the CPU that an idle controller and its PostgreSQL use with that of the previous release."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Both histories have the same 300 unsuccessful or unfinished runs, spread evenly.
 sizes, and matches are rare in the large history.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import tempfile

@@ -1,7 +1,5 @@
 """Compare the CPU of a save early and late in a session: `python -m benchmarks.long_session`."""
 
-from __future__ import annotations
-
 import statistics
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Benchmark mailbox group commit throughput and notification latency: `python -m benchmarks.mail [--quick]`."""
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -6,8 +6,6 @@ The file is OAH's source code, with one secret per megabyte. Runs with and witho
 For the short turns, the session has only had the secrets earlier.
 """
 
-from __future__ import annotations
-
 import argparse
 import secrets
 import statistics

@@ -1,7 +1,5 @@
 """Provide the previous release's source, so that a benchmark can measure it on the same machine."""
 
-from __future__ import annotations
-
 import compileall
 import subprocess
 import tempfile

@@ -5,8 +5,6 @@ worker's memory, so other users get only the times. `BENCH_PREVIOUS` may name a 
 that has its own `.venv`.
 """
 
-from __future__ import annotations
-
 import compileall
 import ctypes
 import os

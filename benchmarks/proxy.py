@@ -6,8 +6,6 @@ Turns with and without a bound key alternate on one worker, against a model that
 worker that can create namespaces.
 """
 
-from __future__ import annotations
-
 import argparse
 import shlex
 import statistics

@@ -4,8 +4,6 @@ The turn makes ten tool calls and edits one file. The model answers at once, and
 counted. Each system continues a conversation of its own, and returns the reply. OAH and the job also return the diff.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Both releases work at the same time. A shared machine's speed changes by a quart
 each other cannot show a difference of a few percent.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

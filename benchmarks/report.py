@@ -1,7 +1,5 @@
 """Format benchmark results and write them into the documentation."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

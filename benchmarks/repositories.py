@@ -4,8 +4,6 @@ Claude Code runs against a model that answers at once. The CPU time is that of t
 with their child processes, such as git. The agent and the check are not counted.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -4,8 +4,6 @@ The API, two controllers, two workers, PostgreSQL and Valkey are real. This proc
 measures neither their connections nor Kubernetes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace

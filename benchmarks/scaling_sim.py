@@ -5,8 +5,6 @@ Usage: `python -m benchmarks.scaling_sim [--out DIR]`.
 Time is simulated and randomness is seeded, so the results are the same on every machine.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable, Sequence

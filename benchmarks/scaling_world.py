@@ -4,8 +4,6 @@ Like the real controller, it reuses draining pods before starting new ones, drai
 draining pod once it is empty.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import random

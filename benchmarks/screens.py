@@ -1,7 +1,5 @@
 """Compare the CPU that a worker needs to watch working screens with that of the previous release."""
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Iterator, Sequence

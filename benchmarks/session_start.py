@@ -4,8 +4,6 @@ The base branch moves by ten commits before each session. Each round also times 
 the figures are the medians of the rounds. Needs a host on which agents are isolated.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -1,7 +1,5 @@
 """Play many workers from one thread, through the adapters that real workers use."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The bridge has its default timings, and Slack is the tests' stand-in. Each threa
 Its scripted agent starts another tool call every few seconds, so that its status post always needs an edit.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 import time

@@ -3,8 +3,6 @@
 Restic also encrypts, flushes to disk and starts a process each time, while OAH's code runs inside the worker.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import shutil

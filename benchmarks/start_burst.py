@@ -1,7 +1,5 @@
 """Start 200 runs at once on eight workers, and compare the connections and the time with the previous release."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager

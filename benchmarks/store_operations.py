@@ -4,8 +4,6 @@ Usage: `python -m benchmarks.store_operations URL`. Each line of input starts on
 milliseconds by operation. The program also works with the previous release on the `PYTHONPATH`.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import time

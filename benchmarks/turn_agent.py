@@ -1,7 +1,5 @@
 """A small ACP agent whose every turn is that of `benchmarks.workload`. It uses only the standard library."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

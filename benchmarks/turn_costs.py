@@ -3,8 +3,6 @@
 The releases alternate in short rounds or work at the same time, because a shared machine's speed drifts.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

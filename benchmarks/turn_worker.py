@@ -4,8 +4,6 @@ The other queues call a function in their worker. This agent does the same for O
 agent's process. It also works with the previous release on the `PYTHONPATH`.
 """
 
-from __future__ import annotations
-
 import time
 from unittest.mock import patch
 

@@ -4,8 +4,6 @@ The real programs work in a small repository. OAH has one worker and SQLite. Tim
 pairs. The bare client starts the same adapter in a new home.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import statistics

@@ -8,8 +8,6 @@ Base classes, all derived from `OahError`:
     Broken: Crash the component, because this is a bug.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 

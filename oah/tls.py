@@ -4,8 +4,6 @@ Python's default also demands extensions that many private CAs lack, such as a k
 such a CA, and so did older Kubernetes clusters. The chain, the dates and the host name are still checked.
 """
 
-from __future__ import annotations
-
 import ssl
 from urllib.request import getproxies
 

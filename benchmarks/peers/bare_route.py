@@ -3,8 +3,6 @@
 Usage: `python -m benchmarks.peers.bare_route DATABASE_URL PORT`.
 """
 
-from __future__ import annotations
-
 import sys
 
 import psycopg

@@ -1,7 +1,5 @@
 """Install the peer queues outside OAH's environment, and run their measurements."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

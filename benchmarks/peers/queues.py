@@ -3,8 +3,6 @@
 Usage: `python -m benchmarks.peers.queues NAME URL JOBS SLOTS`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -3,8 +3,6 @@
 Usage: `python -m benchmarks.peers.turn_queues NAME URL TURNS SLOTS`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

@@ -3,8 +3,6 @@
 As in OAH, one writer commits the waiting records of all turns together, and a turn waits for a commit only at its end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

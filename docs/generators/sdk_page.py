@@ -4,6 +4,7 @@ import ast
 import inspect
 import re
 import textwrap
+from annotationlib import Format
 from typing import NotRequired, get_args, get_origin, get_type_hints
 
 from oah.api.openapi.schemas import schema_of
@@ -109,7 +110,7 @@ def _record(record: type) -> str:
 
 def _signature(subject, name: str) -> str:
     """Write a signature with its annotations as they are in the source."""
-    signature = inspect.signature(subject)
+    signature = inspect.signature(subject, annotation_format=Format.STRING)
     words = []
     for each in signature.parameters.values():
         if each.kind is each.KEYWORD_ONLY and not any(word.startswith("*") for word in words):

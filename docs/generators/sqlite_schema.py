@@ -1,7 +1,5 @@
 """Write the ready schema from which a new SQLite database starts, by running all migrations."""
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from collections.abc import Iterator

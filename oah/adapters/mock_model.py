@@ -16,8 +16,6 @@ message change it:
 A request with `WRONG_KEY` gets 401. Every response reports `TOKENS` input and output tokens.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Create the local admin key on first start and store it in an owner-only file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from oah.errors import OahError

@@ -1,7 +1,5 @@
 """List the routers of the base, and install the API's routes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from fastapi import APIRouter, FastAPI

@@ -4,8 +4,6 @@ Every request under `/v1` is authenticated before it is parsed. A key is bound t
 `admin` scope. Resources in other workspaces are reported as not found.
 """
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, cast

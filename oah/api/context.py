@@ -1,7 +1,5 @@
 """Dependencies and settings that bootstrap passes to the API process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Render error responses as RFC 9457 problem details with a stable `code`."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping, Sequence

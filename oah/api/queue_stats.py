@@ -1,7 +1,5 @@
 """Share queue counts and broker queries between request threads."""
 
-from __future__ import annotations
-
 import threading
 
 from oah.api.context import ApiContext

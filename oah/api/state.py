@@ -1,7 +1,5 @@
 """State shared between requests, and the dependency that gives routes access to it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress

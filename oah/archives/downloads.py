@@ -1,7 +1,5 @@
 """Join the pages of a download, and encode their members for a client."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import IO

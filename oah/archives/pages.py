@@ -5,8 +5,6 @@ the one before. A member is a regular file, a directory, or a named pipe in plac
 pipe's link name has the reason, unless it stands for a link or a special file.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 of the archive, and it copies a global header into every member.
 """
 
-from __future__ import annotations
-
 import io
 import tarfile
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Pack files into the archives of an upload, and check such an archive."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterable, Iterator
 from tarfile import BLOCKSIZE

@@ -1,7 +1,5 @@
 """Assemble a controller, either as `oah-controller` or embedded in the API."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 

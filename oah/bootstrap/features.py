@@ -3,8 +3,6 @@
 Each function imports only what it lists, so that a controller loads no routes and a worker loads no feature.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oah.controller.config import ControllerConfig

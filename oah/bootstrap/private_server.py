@@ -1,7 +1,5 @@
 """Assemble a private server: the API, the controller and the session worker in one process."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -4,8 +4,6 @@ The services share the interpreter and its libraries. Each keeps its own connect
 it does in a process of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from datetime import timedelta

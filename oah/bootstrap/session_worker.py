@@ -1,7 +1,5 @@
 """Assemble the worker that serves the sessions of `oah exec`, in the pools that its supervisor names."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Assemble the startup steps and readiness checks that all server processes share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from oah.errors import Conflict, OahError

@@ -1,7 +1,5 @@
 """Assemble the optional trace export."""
 
-from __future__ import annotations
-
 import logging
 import os
 from datetime import timedelta

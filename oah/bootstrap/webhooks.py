@@ -1,7 +1,5 @@
 """Assemble webhook delivery and the egress policy for outbound HTTP."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import cached_property

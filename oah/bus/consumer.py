@@ -1,7 +1,5 @@
 """Move messages from the broker into inboxes. An entry is acknowledged only after its messages are committed."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta

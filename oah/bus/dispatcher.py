@@ -8,8 +8,6 @@ ACKED once the broker has accepted it. The sender keeps that message until the s
 the generation changes first, the sender publishes the kept messages again, ahead of newer ones.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ The caller repeats its unanswered requests. A receiver that has one already answ
 request names the unanswered one before it, so a newer request cannot overtake one that was lost.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from contextlib import suppress

@@ -7,8 +7,6 @@ Receivers ignore unknown fields, so a 0.2.0 relay would run a request without it
 therefore nests these with its capability and payload under `agent_request`, which makes that relay reject it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

@@ -1,7 +1,5 @@
 """Run a participant on two threads: one blocks on the broker, the other works on the database."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """How long a loop of the event bus may pause before its next step. Each step returns one of these durations."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 PROGRESSED = timedelta(0)

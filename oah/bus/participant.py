@@ -1,7 +1,5 @@
 """Provide the tables, address and background threads that callers and custom runtimes share."""
 
-from __future__ import annotations
-
 import os
 import re
 from abc import ABC, abstractmethod

@@ -3,8 +3,6 @@
 A question skips the outbox, because it is worthless once its asker has stopped waiting. The asker repeats it instead.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from datetime import timedelta

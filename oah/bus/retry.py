@@ -1,7 +1,5 @@
 """Define when a failed publish is retried."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Choose the transport for a bus URL."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import closing
 from importlib.util import find_spec

@@ -4,8 +4,6 @@ A supervisor runs this module when no `oah` command has given it the session's s
 document. Standard output gets `secrets`, or `error` and `hint`, as JSON.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@
 itself SIGTERM. The kernel's parent-death signal is unsuitable because it is tied to a thread.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Import each top-level command on first use, so that a command does not pay for loading the others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, MutableMapping
 from importlib import import_module
 

@@ -1,7 +1,5 @@
 """`oah config show`: display effective settings and their sources, with secrets masked."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ Commands declare plain click parameters. Applying the conventions to the finishe
 forget them.
 """
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

@@ -4,8 +4,6 @@ Exit codes are a public interface: 0 success, 1 operation failed, 2 invalid usag
 refused, 5 server unavailable, and 130 interrupted.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

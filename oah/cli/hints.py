@@ -1,7 +1,5 @@
 """Make the commands that a failure suggests reach the same server as the command that has failed."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

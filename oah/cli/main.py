@@ -3,8 +3,6 @@
 Commands import the client, settings and adapters only when they run, to keep `oah --help` and completion fast.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import TYPE_CHECKING, cast

@@ -1,7 +1,5 @@
 """The session worker process of `oah up`. See `oah.cli.supervisor.worker_process`."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

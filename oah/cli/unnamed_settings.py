@@ -1,7 +1,5 @@
 """Report an `oah.toml` in the current directory that `OAH_CONFIG` does not name, and that is therefore not read."""
 
-from __future__ import annotations
-
 import os
 import shlex
 

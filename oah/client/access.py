@@ -1,7 +1,5 @@
 """Manage workspaces, API keys and secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Any

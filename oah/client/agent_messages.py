@@ -1,7 +1,5 @@
 """Send and acknowledge session messages, and wake agents."""
 
-from __future__ import annotations
-
 import uuid
 from datetime import timedelta
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Non-blocking replacements for the three operations in which the client waits: HTTP, WebSockets and sleeping."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

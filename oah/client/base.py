@@ -1,7 +1,5 @@
 """Request, pagination and encoding helpers for the client."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from datetime import datetime, timedelta
 from typing import Any, cast

@@ -5,8 +5,6 @@ with its result. No thread is involved, and cancelling the task raises `Cancelle
 blocks run as usual. SQLAlchemy supports asyncio in the same way.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
 from functools import wraps
 from typing import Any, Concatenate, cast

@@ -1,7 +1,5 @@
 """Inspect and operate the event bus. To send requests, use `oah.bus`."""
 
-from __future__ import annotations
-
 from oah.client.base import ClientBase, omit_none, quote_id
 from oah.core import documents
 

@@ -1,7 +1,5 @@
 """Pass a run's text and questions to the callbacks of `Client.execute`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

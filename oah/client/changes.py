@@ -1,7 +1,5 @@
 """Start, follow and end named changes, which apply one prompt or script to many stored repositories."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence

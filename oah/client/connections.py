@@ -5,8 +5,6 @@ or loop therefore has its own pool. Within a pool, a request borrows a whole `ht
 a shared `httpx.Client`, one thread can close an idle connection that another has just started to use.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Determine the API's URL and key from arguments, the environment, a running `oah up` and the stored login."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Refer to a session by the caller's own key."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Unpack
 from uuid import UUID

@@ -3,8 +3,6 @@
 A returned message's `payload` is always `bytes`, however it was encoded in JSON.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import time

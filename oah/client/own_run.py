@@ -1,7 +1,5 @@
 """Let an agent program interact with the run that it is executing."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Mapping

@@ -4,8 +4,6 @@ Inside `waiting_for`, a request outlasts an outage of the API until the deadline
 for `OUTAGE_SECONDS`. Event streams follow the same rule everywhere.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

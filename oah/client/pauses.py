@@ -1,7 +1,5 @@
 """Manage pauses and concurrency caps."""
 
-from __future__ import annotations
-
 from oah.client.base import ClientBase, omit_none, quote_id
 from oah.core import documents
 

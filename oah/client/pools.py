@@ -1,7 +1,5 @@
 """Inspect queues, pools and scaling decisions, and repair queues."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from oah.client.base import ClientBase, omit_none, quote_id

@@ -1,7 +1,5 @@
 """Manage and watch stored repositories, and get or publish a session's change."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, Unpack

@@ -1,7 +1,5 @@
 """Manage cron schedules."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ The server answers a retry of such a request as a replay, exactly as it answers 
 idempotency key. Only the client can tell the two apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

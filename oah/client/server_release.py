@@ -4,8 +4,6 @@ An old server ignores a filter that it does not know, so its lists can be wrong.
 so a change that it has accepted is right, and its answer is kept.
 """
 
-from __future__ import annotations
-
 from oah import __version__
 from oah.core.parsing.versions import is_older
 from oah.errors import Broken

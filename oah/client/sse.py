@@ -1,7 +1,5 @@
 """Parse SSE streams and resume them after a disconnect."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Generator, Iterator, Mapping

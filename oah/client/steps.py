@@ -1,7 +1,5 @@
 """Report steps, progress and waits, and send input to waiting runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any

@@ -8,8 +8,6 @@ Frames are `Snapshot`, `Output` or `Note` objects from `oah.core.dialogue.frames
             terminal.type(b"y")
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from types import TracebackType

@@ -7,8 +7,6 @@ certainly did not process them. While a caller waits for a run, `oah.client.pati
 Of the 429 responses, only `too_many_held_requests` is retried. The others report a quota, which the caller must handle.
 """
 
-from __future__ import annotations
-
 import copy
 import inspect
 import os

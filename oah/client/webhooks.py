@@ -3,8 +3,6 @@
 `verify_webhook` works offline and needs only the secret returned by `create_webhook`.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Inspect, cordon, drain and restart workers."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 from datetime import timedelta

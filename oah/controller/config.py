@@ -1,7 +1,5 @@
 """Controller configuration derived from settings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta

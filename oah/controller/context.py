@@ -1,7 +1,5 @@
 """The dependencies of a controller."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ Several controllers may run, with one as leader and the rest on standby. All lea
 once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The state machine of a message to an agent, which the store enforces."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Write a file so that a reader sees either its old or its new content."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import string

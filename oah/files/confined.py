@@ -5,8 +5,6 @@ that a session has chosen, such as its `cwd`, may itself lead anywhere. It is a 
 operations in that session's sandbox: see `oah.adapters.agents.host.sandbox.chosen_directories`.
 """
 
-from __future__ import annotations
-
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable

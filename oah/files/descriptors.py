@@ -3,8 +3,6 @@
 A program that uses `select` fails on a descriptor over 1,023, and some close every descriptor up to the limit.
 """
 
-from __future__ import annotations
-
 import resource
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ A lock belongs to an open file, not to a process. The kernel releases it when th
 so a crash leaves no stale lock. Lock files are never deleted, because a waiter may already have opened them.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Each function takes a `root`, in which links are followed, and a relative `name`
 the name is opened relative to its parent, so a concurrent rename cannot lead outside the root. All raise OSError.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

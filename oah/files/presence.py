@@ -4,8 +4,6 @@ The same methods of `Path` also return False if they cannot tell, as for a direc
 mount. These functions then raise OSError. They follow links.
 """
 
-from __future__ import annotations
-
 import stat
 from pathlib import Path
 

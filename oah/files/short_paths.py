@@ -1,7 +1,5 @@
 """Name a directory briefly, because the address of a Unix socket holds only about 100 bytes."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ below it. All raise OSError.
 A directory that must vanish at once is renamed to *trash* in its parent, where the cleanup finds what remains of it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

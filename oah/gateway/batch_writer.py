@@ -4,8 +4,6 @@ The next batch accumulates while the current one is written, so a lone message i
 share a commit. If the store is unavailable, a batch is retried briefly before its senders get an error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -4,8 +4,6 @@ Commands that do not need the store are handled as they arrive. A command that m
 eventually pauses reading. This backpressure bounds the memory that a client can use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Mapping

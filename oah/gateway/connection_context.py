@@ -1,7 +1,5 @@
 """The interface through which a connection uses the gateway's shared state."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """Run the gateway's listening socket and event loop in a dedicated thread."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

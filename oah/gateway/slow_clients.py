@@ -3,8 +3,6 @@
 Adding a connection wakes the task. When none is tracked, the task sleeps until its next full scan.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ Each viewer tracks its own read offset, so the terminal never waits for a viewer
 lease, which lasts as long as the connection that acquired it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field

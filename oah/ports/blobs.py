@@ -4,8 +4,6 @@ A key is a relative path of at most 512 bytes. Its parts consist of `[A-Za-z0-9.
 start with a dot.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol

@@ -4,8 +4,6 @@ OAH uses three independent clocks: the database's for row timestamps, Redis's fo
 deadlines. Unlike CLOCK_MONOTONIC, CLOCK_BOOTTIME advances during suspend. Only durations are passed between clocks.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Protocol
 

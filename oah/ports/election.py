@@ -1,7 +1,5 @@
 """Interface for leader election through an exclusive lease in Redis or Kubernetes."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """What the base's maintenance asks of a feature, outside the base's own transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from datetime import datetime, timedelta
 

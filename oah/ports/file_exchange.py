@@ -4,8 +4,6 @@ A *lead* is a session whose agent delegates tasks. Each *child* is a session tha
 The lead can then *apply* the child's change, which merges that change into its own files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Interface to the issues, reviews and checks of a repository on a forge, a git server such as GitHub or GitLab."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Protocol

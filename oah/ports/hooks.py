@@ -1,7 +1,5 @@
 """Interface for calling hooks with a time limit. Failures are returned as results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta

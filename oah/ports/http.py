@@ -1,7 +1,5 @@
 """Interface for outbound HTTP requests, subject to the egress policy. Failures are returned as results."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta

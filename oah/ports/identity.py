@@ -1,7 +1,5 @@
 """Port for an OpenID Connect provider."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Protocol

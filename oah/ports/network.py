@@ -1,7 +1,5 @@
 """Interfaces for running a session's program in a private network, from which it can reach only allowed hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Local spool for outcomes that could not be written to SQL, so that they survive a worker restart."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 

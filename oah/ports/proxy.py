@@ -5,8 +5,6 @@ An agent has only a *placeholder*, a dummy value that the proxy replaces with th
 The proxy moves bytes. Every decision comes from a `Ticket`, whose methods may block unless they say otherwise.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Interface for measuring and limiting the processes of a worker's sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Interface for evaluating a caller's JSON Schema within limits on CPU time and memory."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """Interface for agent secrets. Sessions refer to secrets by name, and no route returns a value."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Protocol
 

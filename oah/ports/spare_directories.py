@@ -5,8 +5,6 @@ produced earlier, such as installed dependencies. A new session takes both by re
 never fails a session, which then builds its own files. The rules are in `oah.core.policy.storage.spare_directories`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass

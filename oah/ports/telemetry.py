@@ -5,8 +5,6 @@ label or label value, so typos fail in tests. Label values come from fixed sets 
 trailing underscore is dropped: `class_="interactive"` sets the label `class`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 

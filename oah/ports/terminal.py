@@ -9,8 +9,6 @@ only after verification.
 Process deadlines are CLOCK_BOOTTIME seconds, which advance during suspend. They are never sent to another machine.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Interface for exporting trace spans."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Interface to the HTTP and WebSocket server behind a worker's private endpoint."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Interface for the git worktrees that serve as sessions' working directories."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path

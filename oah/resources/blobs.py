@@ -1,7 +1,5 @@
 """Choose the blob store from the settings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """Protect the files and memory of OAH processes from untrusted agents."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

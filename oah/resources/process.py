@@ -1,7 +1,5 @@
 """Open the adapters that every OAH process needs, and run its components."""
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -5,8 +5,6 @@ the parent. It is started with exec and so is unaffected by the parent's threads
 Ctrl-C reaches only the parent, which controls the shutdown order.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import subprocess

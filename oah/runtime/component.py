@@ -5,8 +5,6 @@ component that fails stores the error in `failure` and runs its exit callbacks. 
 hang on a failed start.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from abc import ABC, abstractmethod

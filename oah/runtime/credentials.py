@@ -1,7 +1,5 @@
 """Read and write the addresses and keys that `oah login` stores."""
 
-from __future__ import annotations
-
 import json
 import os
 from dataclasses import asdict, dataclass, field

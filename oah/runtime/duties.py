@@ -7,8 +7,6 @@ another controller can take over. A step ends with its duty, or when the duty ca
 thread is *optional*: its duties can hang or fail without affecting leadership or another thread.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Mirror the result of an external leader election to the broker."""
 
-from __future__ import annotations
-
 import contextlib
 from datetime import timedelta
 

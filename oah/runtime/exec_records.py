@@ -4,8 +4,6 @@ Anyone who can create a session can choose its pool and metadata, so neither pro
 the user can write to the data directory.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -4,8 +4,6 @@ Objects created at startup live until exit. Scanning them frees nothing and take
 so collection is disabled during startup and those objects are then frozen.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 from collections.abc import Iterator

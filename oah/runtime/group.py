@@ -3,8 +3,6 @@
 Each component starts only after the previous one is ready, so list dependencies first.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Sequence

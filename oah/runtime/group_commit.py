@@ -4,8 +4,6 @@ The first caller becomes the leader and commits the pending items. Callers that 
 them leads the next batch. A lone caller is never delayed, and no caller commits more than one batch.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence

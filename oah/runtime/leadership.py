@@ -9,8 +9,6 @@ leader resigns if a step of essential work outlasts the lease, so a hung leader 
 resigns after one lease without a store, and no process campaigns while it lacks one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """Bind the TCP sockets of a process's servers, on IPv4 or IPv6."""
 
-from __future__ import annotations
-
 import socket
 
 

@@ -4,8 +4,6 @@ Fields come from `extra={...}`. Line breaks in messages and fields are escaped s
 Credentials are masked, including those in the messages and tracebacks of libraries.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

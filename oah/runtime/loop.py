@@ -4,8 +4,6 @@ After a retryable error, the loop counts the failure and backs off exponentially
 the backoff, so wakes cannot overload an unavailable store. Any other error is a bug and stops the loop and its group.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -7,8 +7,6 @@ an index probe per mailbox, and returns only changed mailboxes. A hint carries t
 To miss no messages, call `watch` before reading. Anything committed after the read then triggers a callback.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

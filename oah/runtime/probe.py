@@ -3,8 +3,6 @@
 The endpoints are read-only and expose no secrets. All return JSON except `/metrics`.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable, Mapping, Sequence

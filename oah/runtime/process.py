@@ -3,8 +3,6 @@
 The first SIGTERM or SIGINT starts a graceful shutdown, in which a worker drains. The second forces it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from datetime import timedelta

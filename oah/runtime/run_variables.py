@@ -1,7 +1,5 @@
 """Find the current run's variables inside an agent that outlives its runs."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

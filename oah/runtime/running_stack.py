@@ -1,7 +1,5 @@
 """Let commands and the SDK find a running `oah up`."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Let a component notify others that are built after it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

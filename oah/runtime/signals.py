@@ -5,8 +5,6 @@ if the main thread is blocked on a lock and another thread received the signal. 
 thread, which reads the wakeup pipe written by the interpreter's C handler.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

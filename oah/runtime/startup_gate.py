@@ -4,8 +4,6 @@ If the database is unavailable at startup, the process stays alive, reports that
 backoff instead of crash-looping.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from datetime import timedelta

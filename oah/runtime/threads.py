@@ -1,7 +1,5 @@
 """Start threads in a process that shares its limit on processes and threads with agents."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,7 +1,5 @@
 """Keep a leader's recent decisions and their reasons in memory for operators to inspect."""
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Parse `OAH_BLOBS_URL`."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit

@@ -1,7 +1,5 @@
 """Settings of the event bus."""
 
-from __future__ import annotations
-
 from pydantic import Field, SecretStr
 
 from oah.settings.section import Section

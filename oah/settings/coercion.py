@@ -4,8 +4,6 @@ The field's annotation and the suffix of its name select the parser, so a new se
 are not recognized are passed on for pydantic to validate.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

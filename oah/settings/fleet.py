@@ -1,7 +1,5 @@
 """Settings for autoscaling and Kubernetes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Literal
 

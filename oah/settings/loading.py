@@ -1,7 +1,5 @@
 """Load the settings, and explain invalid ones without showing their values."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Settings of the sign-in with OpenID Connect."""
 
-from __future__ import annotations
-
 from typing import Self
 from urllib.parse import urlsplit
 

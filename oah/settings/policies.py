@@ -1,7 +1,5 @@
 """Settings for limits, retries, retention, Redis, webhooks, hooks, schedules, watches and mailboxes."""
 
-from __future__ import annotations
-
 import shlex
 
 from pydantic import Field, field_validator

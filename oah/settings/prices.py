@@ -1,7 +1,5 @@
 """An administrator's prices for model names."""
 
-from __future__ import annotations
-
 from typing import Annotated, Self
 
 from pydantic import Field, field_validator, model_validator

@@ -1,7 +1,5 @@
 """The base class and shared field types for settings sections."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

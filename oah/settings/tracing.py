@@ -1,7 +1,5 @@
 """Settings of the OpenTelemetry trace export."""
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 from pydantic import Field, field_validator

@@ -4,8 +4,6 @@ Slack allows an app about 50 edits a minute. So one queue makes all edits, with 
 for it. Nothing is stored. After a restart, a post is found by its mark.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -1,7 +1,5 @@
 """Check each mention, click and post against the operator's rules and Slack's current facts."""
 
-from __future__ import annotations
-
 from oah.client import Client
 from oah.core.model.slack import App
 from oah.errors import Forbidden, OahError, Unauthorized, Unavailable

@@ -1,7 +1,5 @@
 """The manifest from which a team creates its own Slack app."""
 
-from __future__ import annotations
-
 from typing import Any
 
 BOT_SCOPES = (

@@ -1,7 +1,5 @@
 """Receive Slack's events over a socket that the bridge opens, so that it needs no public address."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Do each Slack thread's work in order, without letting one thread wait for another."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import deque

@@ -4,8 +4,6 @@ It preloads the modules of all of OAH's processes. It then forks for each connec
 socket FD, and exits when that socket closes.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 

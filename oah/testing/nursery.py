@@ -10,8 +10,6 @@ gets its own PID, Unix session, environment and working directory, with normal e
 interpreters, which is the `Fleet` default.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """Inspect and suspend processes in tests."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

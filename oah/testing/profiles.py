@@ -1,7 +1,5 @@
 """Install the test agents' profiles."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 This module needs only the standard library, so the client's wheel includes it.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

@@ -3,8 +3,6 @@
 It uses only the standard library, so that it starts quickly. `docs/how-to/test-your-application.md` describes it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import queue

@@ -1,7 +1,5 @@
 """The work that a running worker leaves to its peers, because its breakers for that work are open."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from oah.core.model.dispatch.breaker import ANY_SESSION, AvoidedRuns

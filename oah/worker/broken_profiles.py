@@ -1,7 +1,5 @@
 """Track the agent profiles whose programs can no longer start on a running worker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

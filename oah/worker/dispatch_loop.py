@@ -4,8 +4,6 @@ With PostgreSQL, each has its own loop. With SQLite, which allows one writer, th
 first to free capacity for the next claim.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Report a worker's state and resource usage to the registry."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from oah.core.model.fleet.cordon import Cordon

@@ -4,8 +4,6 @@ It is the worker's while another worker of the same lane has a key that this one
 this worker accepts no runs. Without such a worker, waiting would not help, so the run fails.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Select the lanes from which a worker claims. They change with its profiles' health, its pools and its use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

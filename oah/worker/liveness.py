@@ -3,8 +3,6 @@
 A SQL or Redis outage does not fail the check. Every call has a timeout, and retries count as progress.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 from dataclasses import dataclass

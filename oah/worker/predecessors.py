@@ -1,7 +1,5 @@
 """Recover the runs of a starting worker's earlier processes, without waiting for their leases to expire."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 While a check fails, the worker is not ready and claims nothing, so runs wait or go elsewhere instead of failing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import secrets

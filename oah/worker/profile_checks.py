@@ -1,7 +1,5 @@
 """Check agent programs in the background, so that a slow check delays only the runs of its own profile."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Mapping

@@ -3,8 +3,6 @@
 Each such session has a pool of its own. The supervisor, which manages local workers, changes the list at run time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 

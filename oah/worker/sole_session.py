@@ -1,7 +1,5 @@
 """Remember the one session that a single-use worker may serve, across restarts of its container."""
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

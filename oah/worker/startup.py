@@ -1,7 +1,5 @@
 """Clean up after earlier processes of this worker, before it claims its first session."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Supply a worker's evidence about suspects, and follow the verdicts on those that it executes."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from contextlib import suppress

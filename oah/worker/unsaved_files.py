@@ -7,8 +7,6 @@ Retries happen every few seconds while no run is active, and for a limited time 
 keeps its session during the outage, unless that has lasted for two checks of the store and another worker is ready.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -17,8 +17,6 @@ Its main threads are these:
   heartbeat. The proxy starts with the first session that needs it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 

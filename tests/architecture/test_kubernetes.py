@@ -1,7 +1,5 @@
 """Validate the Kubernetes manifests and Helm chart offline: schemas, settings, RBAC and drain time."""
 
-from __future__ import annotations
-
 import copy
 import json
 from typing import Any

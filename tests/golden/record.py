@@ -7,8 +7,6 @@ are `ready`, `turn N`, `asks`, `over N` and `quit`. The header stores the progra
 determine the mock model's replies.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import os

@@ -1,7 +1,5 @@
 """Replay recordings through screen classification and turn detection, using the recorded timestamps."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field

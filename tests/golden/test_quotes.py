@@ -3,8 +3,6 @@
 The tests insert lookalike text into recorded screens, formatted as each program would display it.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from functools import cache

@@ -1,7 +1,5 @@
 """Reference model of each broker script's effect on a session, without indexes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 

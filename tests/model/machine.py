@@ -1,7 +1,5 @@
 """The protocol as a state machine: any order of any steps, with lost replies, crashes, flushes and old snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -3,8 +3,6 @@
 It scans every waiting session and counts in exact fractions. It shares no code with OAH.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from fractions import Fraction

@@ -3,8 +3,6 @@
 Time passes by backdating stored timestamps.
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Callable

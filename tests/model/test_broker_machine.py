@@ -3,8 +3,6 @@
 Each step checks index consistency, agreement with the model, stale tokens, claim order and caps.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Test scheduling fairness with the real scripts and policy in simulated time."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import closing
 from typing import Any

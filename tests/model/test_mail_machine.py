@@ -4,8 +4,6 @@ The model follows the port's contract, independently of the SQL. Its clock count
 negligible.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ No busy worker may be stopped. Once faults end, the pool reaches its size with n
 cordons.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Test the real scaler and database under simulated load, leader crashes and registry outages."""
 
-from __future__ import annotations
-
 import heapq
 import random
 import shutil

@@ -1,7 +1,5 @@
 """Test the scaling policy on a simulated fleet with 45 s pod starts, varied loads and leader failures."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

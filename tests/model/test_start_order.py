@@ -1,7 +1,5 @@
 """Compare every claim of the real scripts with the model of the start order, under seeded mixtures of work."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from contextlib import closing

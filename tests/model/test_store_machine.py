@@ -4,8 +4,6 @@ Checks fencing, start order and that a session has at most one active run. The m
 of the SQL.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from dataclasses import dataclass, field

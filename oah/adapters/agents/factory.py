@@ -1,7 +1,5 @@
 """Select and start the PTY driver for a profile."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING

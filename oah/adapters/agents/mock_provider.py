@@ -1,7 +1,5 @@
 """Point an agent program at a mock model server, as its profile's `[check]` table describes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from oah.core.dialogue.config.fields import parse_table

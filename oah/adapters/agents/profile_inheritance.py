@@ -1,7 +1,5 @@
 """Read a built-in profile, and complete a profile with the tables that it takes from a built-in one."""
 
-from __future__ import annotations
-
 import tomllib
 from dataclasses import replace
 from functools import cache

@@ -3,8 +3,6 @@
 A profile in `agents.d/*.toml` replaces the built-in profile of the same name.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from dataclasses import dataclass, field

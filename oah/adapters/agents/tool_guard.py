@@ -4,8 +4,6 @@ The agent's program runs this file before each call, so it imports nothing from 
 directory and the directory that contains the re2 package.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

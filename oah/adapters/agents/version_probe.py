@@ -3,8 +3,6 @@
 Versions are cached per executable file, because some programs take seconds to report them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

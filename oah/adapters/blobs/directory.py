@@ -5,8 +5,6 @@ so that processes with different uids can share it: root hands them to the direc
 to the directory gets access too. Other users, such as agents, get none.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Retry a worker's uploads and downloads, so that a short outage of the blob store loses no data and fails no run."""
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -9,8 +9,6 @@ Copying tools drop metadata. A blob with later segments therefore also has an in
 object, with its version and the offset of its last segment. The index also reveals an incomplete copy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import posixpath

@@ -1,7 +1,5 @@
 """Locate the private server's socket. Commands need its path without loading the Redis client."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """In-process fakeredis server for `memory://`. Its data is lost on exit; SQL remains the source of truth."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Start the built-in Redis server that a URL selects."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

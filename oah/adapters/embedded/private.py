@@ -4,8 +4,6 @@ Any process that finds the server missing starts an empty one, since SQL is the 
 process that started it and stops one minute after its last client disconnects.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import platform

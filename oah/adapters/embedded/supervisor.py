@@ -13,8 +13,6 @@ If the directory is moved or deleted, as in a restore, the supervisor kills the 
 otherwise keep using a server that no new process can reach.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import signal

@@ -1,7 +1,5 @@
 """Keep connections to forges open, with the proxy and certificate settings that git uses."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Exchange a GitHub App's private key for the short-lived tokens of its installations."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import hashlib

@@ -4,8 +4,6 @@ The `Link` header decides whether a page is the last. Its length does not, becau
 that a token may not read after they have cut the page.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import urlencode, urlsplit

@@ -5,8 +5,6 @@ Server, whose Apps are registered on that server. It is `/api/v4` for GitLab and
 the path at which they are installed.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Keep the request quotas that forges report in their response headers, and count the objects that are created."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Hashable, Mapping
 from datetime import UTC, datetime

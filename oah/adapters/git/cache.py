@@ -1,7 +1,5 @@
 """Keep a bare copy of each remote repository, per host and workspace."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

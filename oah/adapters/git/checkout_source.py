@@ -3,8 +3,6 @@
 After a session is restored with the new clone's files, the session's git history is checked for missing objects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Open a session's clone and its remote."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -15,8 +15,6 @@ The child's whole change leads from the start ref to its own tree. Its unapplied
 files.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Sequence

@@ -6,8 +6,6 @@ work. Git logs such commands, so the lead's work is put back before the change i
 `git clean` and `git restore` leave no log, and look the same as edits. Their effect stays in the change, and is named.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Options and environment for running git in a directory that an agent can modify."""
 
-from __future__ import annotations
-
 import functools
 import os
 import re

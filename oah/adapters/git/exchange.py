@@ -7,8 +7,6 @@ The checkout's journal records each apply. The lead's home has a copy of the las
 another host.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import sys

@@ -1,7 +1,5 @@
 """Give a clone's git filters the variables that they have when the agent or the check runs git."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from pathlib import Path

@@ -10,8 +10,6 @@ A lead kept one record for each child in its home. `oah session apply` kept thes
 | `SESSION-unapplied.*` | The same for `--unapplied`. Its `.sources` has the old object of each file. |
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -3,8 +3,6 @@
 The agent can replace any of them, so no link is followed, and a reader must validate the content.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

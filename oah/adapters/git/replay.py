@@ -4,8 +4,6 @@ One merge from the oldest version would miss the removal of work that only a lat
 mark a conflict where the checkout has a later version's lines. So there is a merge from each version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from oah.adapters.git.trees import Merged, Trees

@@ -4,8 +4,6 @@ In an ordinary file, only added lines count. An LFS file is scanned as a whole, 
 if the server already has that secret.
 """
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Run several shell commands in one sandbox, and read the output and the failure of each separately."""
 
-from __future__ import annotations
-
 import mmap
 import secrets
 from collections.abc import Iterator, Sequence

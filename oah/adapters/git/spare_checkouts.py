@@ -3,8 +3,6 @@
 The git objects come from the worker's repository cache, or else from git packs in the blob store.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass

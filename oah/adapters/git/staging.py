@@ -1,7 +1,5 @@
 """Stage a session's files with a private index, for the exchange between a lead and its children."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Callable, Iterator

@@ -3,8 +3,6 @@
 The agent controls that directory, so all access runs as the agents' user and in their sandbox.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Callable, Mapping

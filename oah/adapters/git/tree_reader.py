@@ -1,7 +1,5 @@
 """Read many files of a commit, with one git process for each level of directories."""
 
-from __future__ import annotations
-
 import os
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """Give agents and diffs the parts of the worker user's git configuration that decide what `git status` shows."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

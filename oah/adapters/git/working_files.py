@@ -1,7 +1,5 @@
 """Read a checkout's files into a tree, and write a tree back as one step that can be undone."""
 
-from __future__ import annotations
-
 import posixpath
 import stat
 from collections.abc import Collection, Iterable, Sequence

@@ -7,8 +7,6 @@ A new worktree gets a copy of the ignored files that match `.worktreeinclude`, i
 global rules ignore. Restoring a worktree's git state on another host never deletes a branch or a tag there.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

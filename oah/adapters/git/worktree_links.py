@@ -4,8 +4,6 @@
 worktrees. An agent can edit all of these files, so only links into the session's own directory are followed.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Restore the tar archives that releases up to 0.2.0 wrote."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import shutil

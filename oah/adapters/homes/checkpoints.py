@@ -5,8 +5,6 @@ sizes, git's refs are read before its objects, and the baseline comes last. Data
 out. The caller records the checkpoint and the usage in one fenced transaction, so a superseded attempt records nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Mapping

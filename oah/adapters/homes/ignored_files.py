@@ -3,8 +3,6 @@
 They are real copies, so the child's installations leave the user's alone. The kernel shares their blocks if it can.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Sequence

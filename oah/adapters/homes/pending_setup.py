@@ -7,8 +7,6 @@ again. The note is on disk, so a later attempt completes an interrupted one.
 `.git` is neither copied nor put back, so the setup can change it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -8,8 +8,6 @@ A damaged pack may hold four kinds of content:
 * Files of a cached setup. The setup runs again; see `pending_setup`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """Bring a session's directories to the state of its last settled run or checkpoint, or as close to it as possible."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Repair a session's directories before its agent starts. No process of the session is alive at that time."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

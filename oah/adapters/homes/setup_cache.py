@@ -10,8 +10,6 @@ entry.
 A result is not saved if it adds more than `OAH_LIMITS__WORK_BYTES` to the clone or to the home.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

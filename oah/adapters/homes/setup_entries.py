@@ -1,7 +1,5 @@
 """List and unpack cached setup results. `oah.core.policy.storage.setup_cache` defines their keys."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

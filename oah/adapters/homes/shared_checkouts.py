@@ -6,8 +6,6 @@ A worker with an empty git cache starts from the stored history, and fetches onl
 about 50 fetches with new commits, and the history is then stored once more.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -4,8 +4,6 @@ They are `<root>/.spares/<worker>/<name>`. A worker locks its own directory, and
 Everything else is garbage, including all that a dead worker has left, so a partly written spare is never used.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,7 +1,5 @@
 """Record which worker process last started on a disk, so that copies of that disk can be told apart."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -8,8 +8,6 @@ The record's format is uv's own. One that this module does not recognise stays a
 No process of the session may be running.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -5,8 +5,6 @@ variables. Output is read continuously so that the command never blocks, and onl
 is killed when it exits or times out.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

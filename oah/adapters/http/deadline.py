@@ -4,8 +4,6 @@ The HTTP client's own timeouts apply per operation. A server that trickles its r
 indefinitely. The classes work with both `httpcore` and `httpcore2`, which the caller passes as `library`.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -4,8 +4,6 @@ The host name is resolved once, and the connection goes to an IP address that pa
 rebinding. The Host header and TLS still use the host name.
 """
 
-from __future__ import annotations
-
 import httpcore
 
 from oah.adapters.http.deadline import Deadline, DeadlineBackend

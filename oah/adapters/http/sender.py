@@ -3,8 +3,6 @@
 Redirects are not followed, proxy environment variables are ignored, and only an excerpt of the response is read.
 """
 
-from __future__ import annotations
-
 import ssl
 import threading
 import time

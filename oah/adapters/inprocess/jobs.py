@@ -1,7 +1,5 @@
 """In-memory queue for maintenance tasks. Losing it is safe, because SQL rows are the source of truth."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

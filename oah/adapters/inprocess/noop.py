@@ -1,7 +1,5 @@
 """The `noop` agent, which replies immediately in memory so that benchmarks measure only OAH's overhead."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.core.dialogue.marker import find_input_error

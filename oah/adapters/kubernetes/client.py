@@ -3,8 +3,6 @@
 It passes plain documents to lightkube, whose typed models omit zero microseconds. Kubernetes rejects such a MicroTime.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

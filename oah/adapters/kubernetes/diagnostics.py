@@ -1,7 +1,5 @@
 """Collect diagnostics on RBAC permissions, the leader Lease and scaled workloads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 from oah.adapters.kubernetes.client import (

@@ -3,8 +3,6 @@
 One deadline covers DNS, connecting, TLS and the whole response.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Find the workload to scale, by name or by labels that match exactly one workload."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

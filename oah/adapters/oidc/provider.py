@@ -3,8 +3,6 @@
 Sign-ins are rare, so each one reads the provider's metadata and keys again. A rotated key then applies at once.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Send spans to an OpenTelemetry collector over OTLP/HTTP."""
 
-from __future__ import annotations
-
 import logging
 import ssl
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ so either can restart. Files are replaced atomically, and changes to the desired
 version.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

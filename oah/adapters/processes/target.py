@@ -1,7 +1,5 @@
 """Scale the worker processes on this machine."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oah.adapters.processes.state_file import DesiredWorkers, PoolStateFile

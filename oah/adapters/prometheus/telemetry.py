@@ -5,8 +5,6 @@ rates exist before the first event. Gauges are exposed only once set, which keep
 runs.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import threading

@@ -1,7 +1,5 @@
 """Read one HTTP/1.1 request from an agent and write its response, within limits on size and time."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Iterable

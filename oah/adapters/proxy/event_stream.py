@@ -1,7 +1,5 @@
 """Translate Bedrock's binary event stream into server-sent events, which the meter and the error scanner read."""
 
-from __future__ import annotations
-
 import base64
 import json
 import struct

@@ -1,7 +1,5 @@
 """Forward one admitted request to its provider, wait out rate limits, and stream the response back."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import re

@@ -1,7 +1,5 @@
 """Find a provider's error in the body of a failed response, or among the events of a stream with status 200."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rewrite what passes the proxy: keys replace placeholders in a request, and asterisks replace keys in a response."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Read token counts from a provider's response as it passes, and price them."""
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

@@ -6,8 +6,6 @@ A list price is that of the administrator's alias, or else of the model that ans
 The ARN of one of Bedrock's application inference profiles is priced as the model that answers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

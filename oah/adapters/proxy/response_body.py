@@ -1,7 +1,5 @@
 """Read a provider's response body, and look at its start before the agent receives anything."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import AsyncIterator

@@ -6,8 +6,6 @@ is limited in total and per session, so that agents cannot use up the file descr
 The same loop serves the ports inside sessions' private networks. Only there does it act as a forward proxy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Carry the connections of a private network to its allowed hosts, directly or through the worker's own proxy."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import socket

@@ -1,7 +1,5 @@
 """Assemble the Redis implementation of the `Broker` port."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Encode script arguments and decode script replies. Durations are passed to scripts as relative milliseconds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 

@@ -5,8 +5,6 @@ accepts writes. Instead, a thread polls for the address, and a connection that p
 next command.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """Implement the dispatch port with Lua scripts, using one round trip per operation."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 

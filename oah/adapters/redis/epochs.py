@@ -1,7 +1,5 @@
 """Manage the epoch key, which identifies the current incarnation of the broker's data."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.adapters.redis.connection import RedisConnection, ScriptCall

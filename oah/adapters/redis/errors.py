@@ -1,7 +1,5 @@
 """Translate Redis and redis-py errors into OAH errors."""
 
-from __future__ import annotations
-
 import re
 
 from redis import exceptions as foreign

@@ -1,7 +1,5 @@
 """Create a broker from a Redis URL or from an already started in-process or embedded server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import redis

@@ -4,8 +4,6 @@ An *offer* states a worker's load and how many more runs of each profile it can 
 divide the ready runs among themselves.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from datetime import timedelta

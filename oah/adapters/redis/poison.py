@@ -1,7 +1,5 @@
 """List and remove poison values: unreadable Redis values that were moved aside when encountered."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from redis import exceptions as foreign

@@ -1,7 +1,5 @@
 """A connection pool for the broker's own commands."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Delivery is best effort. Subscribers pick up missed changes on their next SQL poll.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Sequence

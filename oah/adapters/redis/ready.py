@@ -1,7 +1,5 @@
 """Inspect and clean up the ready sets: the sorted sets of sessions that wait to be claimed."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oah.adapters.redis import keys

@@ -1,7 +1,5 @@
 """Share one recent reading of a large worker registry between the threads of a process."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

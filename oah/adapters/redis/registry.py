@@ -1,7 +1,5 @@
 """Store worker heartbeats and the leader lease in Redis."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, fields

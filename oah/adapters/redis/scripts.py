@@ -20,8 +20,6 @@ Without that flag, a full server rejects the script before it runs, which preven
 support shebangs.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Parse and validate the URL of a Redis server, a Sentinel group or a cluster."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Maintenance task queue backed by rq."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from typing import Any, ClassVar

@@ -3,8 +3,6 @@
 rq normally forks its scheduler. Here the scheduler is a thread that polls once per second.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

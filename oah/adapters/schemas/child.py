@@ -1,7 +1,5 @@
 """The disposable process. It reads one job from standard input, and prints its findings."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

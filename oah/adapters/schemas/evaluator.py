@@ -3,8 +3,6 @@
 Results are cached, including the verdict that a job exceeds the limits. A repeated schema therefore starts no process.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

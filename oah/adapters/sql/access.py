@@ -1,7 +1,5 @@
 """Store workspaces and API keys. Only the digest of a key's secret is stored."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
 from typing import Any

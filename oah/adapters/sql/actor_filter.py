@@ -1,7 +1,5 @@
 """Build the SQL conditions that select actors."""
 
-from __future__ import annotations
-
 from sqlalchemy import ColumnElement, Connection, Text, and_, func, literal_column, or_
 
 from oah.adapters.sql.lookup_indexes import NAMED_PERSON

@@ -1,7 +1,5 @@
 """Write and query the audit log."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

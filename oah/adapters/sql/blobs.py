@@ -1,7 +1,5 @@
 """Blobs as rows of chunks, for deployments that have neither an object store nor a shared volume."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Store named changes, their members and pending firings, and the pace of their requests to forges."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import asdict
 from typing import Any

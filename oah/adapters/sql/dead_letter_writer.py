@@ -4,8 +4,6 @@ A dead letter commits together with the failure it records, and becomes `redrive
 subject.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any

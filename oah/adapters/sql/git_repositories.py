@@ -1,7 +1,5 @@
 """Store a workspace's git repositories and the checkouts of its sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from typing import Any

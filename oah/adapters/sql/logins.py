@@ -1,7 +1,5 @@
 """Store the console's sign-in codes and browser tokens."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from sqlalchemy import delete, func, insert, select, update

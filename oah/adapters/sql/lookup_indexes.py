@@ -5,8 +5,6 @@ concurrently instead. They only make queries faster, so no process waits for the
 index with a new name.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from sqlalchemy import Connection, Select, select

@@ -4,8 +4,6 @@ The SQLite file lives in the worker's own directory and is not used to share sta
 once they are on disk (`synchronous=FULL`).
 """
 
-from __future__ import annotations
-
 import json
 import sqlite3
 import threading

@@ -1,7 +1,5 @@
 """Store pauses and concurrency caps. Both tables are small and are read in full."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Walk the tree of runs below a run."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from typing import Any

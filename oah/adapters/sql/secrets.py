@@ -4,8 +4,6 @@ A secret is a row of `secrets`, or of `bound_secrets` if it has an origin. It ha
 set it since it was bound. The first then has the newer value, and the origin of the second still applies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import fields
 from typing import Any

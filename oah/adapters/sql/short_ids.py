@@ -1,7 +1,5 @@
 """Find objects by a prefix or suffix of their ID."""
 
-from __future__ import annotations
-
 from sqlalchemy import func, select
 
 from oah.adapters.sql.db.transaction import Repository

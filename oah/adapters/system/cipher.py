@@ -1,7 +1,5 @@
 """Encrypt stored secrets with AES-256-GCM, under keys from the settings or from a file in the data directory."""
 
-from __future__ import annotations
-
 import hmac
 import secrets
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """System clocks."""
 
-from __future__ import annotations
-
 import time
 from datetime import UTC, datetime
 

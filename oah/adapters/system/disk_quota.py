@@ -4,8 +4,6 @@ The kubelet enforces that limit by evicting the pod. The file system's free spac
 worker adds up the sizes of its own files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection

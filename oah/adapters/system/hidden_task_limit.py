@@ -4,8 +4,6 @@ Kubernetes sets `podPidsLimit` on the pod's cgroup, which is above the container
 nears a new high, the worker therefore starts idle threads for an instant, to prove that there is room for more.
 """
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import threading

@@ -4,8 +4,6 @@ An ID is a prefix and a ULID in lower case. IDs from one process sort in creatio
 processes sort by millisecond. If the clock steps back, the last timestamp is reused until the clock catches up.
 """
 
-from __future__ import annotations
-
 import random
 import secrets
 import threading

@@ -3,8 +3,6 @@
 Files are read on each lookup, so a rotated secret applies to the next agent that starts.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from pathlib import Path

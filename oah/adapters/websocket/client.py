@@ -1,7 +1,5 @@
 """Connect an API process to workers' private endpoints, with one connection per terminal and one per writer."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

@@ -4,8 +4,6 @@ Connections are few and must never block agents. A peer that stops reading block
 disconnected after 30 seconds.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import struct

@@ -5,8 +5,6 @@ block the fanout: one that falls too far behind restarts from a snapshot. All of
 no locks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 

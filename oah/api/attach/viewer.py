@@ -4,8 +4,6 @@ A run viewer follows the run across attempts and workers, and ends with the run.
 disconnects or the session closes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Routes for single sign-on. Their callers have no key yet."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Name the dry runs that requests store and confirm."""
 
-from __future__ import annotations
-
 from oah.api.auth import Principal
 from oah.api.state import ApiState
 from oah.ports.store.maintenance.dry_runs import ConfirmedAction, DryRun

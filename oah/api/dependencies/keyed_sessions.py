@@ -1,7 +1,5 @@
 """Build the service that finds or creates the session for a request's session key."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from starlette.responses import Response

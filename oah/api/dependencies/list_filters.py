@@ -1,7 +1,5 @@
 """Query parameters that the session and run lists share."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import Depends, Query

@@ -4,8 +4,6 @@ Within a workspace, knowing an address is enough to send, read and receive. Sess
 of other sessions can only send to them.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated
 

@@ -4,8 +4,6 @@ A run key can access the run's children and the sessions it created for them. Ot
 A run key matches no workspace, so a route that bypasses these helpers finds nothing.
 """
 
-from __future__ import annotations
-
 from oah.api.auth import Principal
 from oah.api.state import ApiState
 from oah.core.model.ids import RunId, SessionId, WorkspaceId

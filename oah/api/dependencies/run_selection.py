@@ -1,7 +1,5 @@
 """The filters with which the routes list, cancel and requeue runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Annotated, Any

@@ -4,8 +4,6 @@ A body is charged for the bytes that have arrived, so declaring a large one take
 much as remains free, which always leaves room for the next sender. Only the event loop uses these objects.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

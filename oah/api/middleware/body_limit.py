@@ -5,8 +5,6 @@ its estimated size after parsing. The large bodies of one key get half of the sp
 has been arriving for ten seconds gets a 503 if another request needs its space.
 """
 
-from __future__ import annotations
-
 from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 

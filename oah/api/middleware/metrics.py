@@ -1,7 +1,5 @@
 """Record request counts by route template, and latency for non-streaming routes."""
 
-from __future__ import annotations
-
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from oah.ports.clock import Clock

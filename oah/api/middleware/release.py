@@ -1,7 +1,5 @@
 """Name this release in each response, so that a client needs no request of its own to check it."""
 
-from __future__ import annotations
-
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 

@@ -1,7 +1,5 @@
 """Expand an abbreviated ID in the request path, so that every route below that resource accepts it."""
 
-from __future__ import annotations
-
 import re
 
 from starlette.concurrency import run_in_threadpool

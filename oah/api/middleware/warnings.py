@@ -1,7 +1,5 @@
 """Report likely mistakes in `OAH-Warning` response headers, without failing the request."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from urllib.parse import parse_qsl
 

@@ -1,7 +1,5 @@
 """Serve `/openapi.json`, and Swagger UI at `/docs` from files installed with the server."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cache
 

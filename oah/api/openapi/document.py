@@ -1,7 +1,5 @@
 """Complete FastAPI's OpenAPI document with the parts that all routes share."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

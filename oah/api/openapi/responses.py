@@ -3,8 +3,6 @@
 They only describe: unlike FastAPI's `response_model`, they add no validation or copying to a request.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Mapping
 from typing import Annotated, Any

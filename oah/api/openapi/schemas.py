@@ -1,7 +1,5 @@
 """Convert the types in `oah.core.documents` to JSON Schema."""
 
-from __future__ import annotations
-
 import inspect
 from types import NoneType
 from typing import Annotated, Any, Literal, NotRequired, Union, get_args, get_origin, get_type_hints, is_typeddict

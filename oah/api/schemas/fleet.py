@@ -1,7 +1,5 @@
 """Serialize queue, pool and scaling state for HTTP responses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import asdict
 from datetime import timedelta

@@ -4,8 +4,6 @@ Up to 2025-11-25, a client begins with `initialize`. Revision 2026-07-28 has no 
 revision, and `server/discover` describes the server.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Collection, Mapping

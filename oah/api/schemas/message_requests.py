@@ -3,8 +3,6 @@
 Any body not declared as JSON is the payload itself, so `curl --data-binary @file` sends a file.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import math

@@ -3,8 +3,6 @@
 In JSON, a payload appears as `payload` if it is valid UTF-8 and as `payload_base64` otherwise.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from typing import cast

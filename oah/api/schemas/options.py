@@ -1,7 +1,5 @@
 """Serialize the options of sessions and runs without their large or sensitive parts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Schemas for request bodies and parameters. Admission rules are in `oah.core.policy.access.admission`."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from typing import Annotated, Any, Self

@@ -1,7 +1,5 @@
 """Serialize tasks, and the table and results of a named change."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict

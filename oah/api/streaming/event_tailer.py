@@ -5,8 +5,6 @@ immediate SQL query, and a poll every second covers lost hints. An idle stream c
 thread.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence

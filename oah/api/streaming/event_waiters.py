@@ -1,7 +1,5 @@
 """Let request threads wait for a session event from the tailer without polling."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

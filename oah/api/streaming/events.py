@@ -4,8 +4,6 @@ Each stream tracks the last event number it processed and ignores events up to t
 overflow, it catches up from SQL again. Everything except SQL reads runs in the event loop and needs no locks.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence

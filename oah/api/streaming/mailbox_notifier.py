@@ -4,8 +4,6 @@ Callbacks from `oah.runtime.mailbox_watcher` arrive on any thread and set one si
 no threads. A signal carries no data: the reader must query the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

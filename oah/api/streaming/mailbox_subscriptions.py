@@ -8,8 +8,6 @@ Only one small batch is buffered per client. It is read again when it gets stale
 and deleted messages are skipped and urgent ones go first.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Commit concurrent submits in shared transactions, using `oah.runtime.group_commit`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from oah.errors import RequestError

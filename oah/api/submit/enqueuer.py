@@ -5,8 +5,6 @@ finds them in SQL. Enqueued runs are marked in SQL in batches, after one second 
 run also marks it.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -1,7 +1,5 @@
 """Assemble the optional sign-in with OpenID Connect."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from urllib.parse import urlsplit
 

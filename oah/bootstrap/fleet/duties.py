@@ -1,7 +1,5 @@
 """Declare the leader's duties for the fleet: rolling restarts, and the metrics of queues and pools."""
 
-from __future__ import annotations
-
 from oah.controller.config import ControllerConfig
 from oah.resources.process import ProcessResources
 from oah.runtime.duties import GAUGES, UPKEEP, Duty

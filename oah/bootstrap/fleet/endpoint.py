@@ -1,7 +1,5 @@
 """Assemble the private endpoint of a standalone or embedded worker."""
 
-from __future__ import annotations
-
 import secrets
 import socket
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Assemble the worker's checks, which `oah doctor --direct` also runs."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Declare the leader's duty that exports the list of problems."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from oah.bootstrap.features import list_maintenance

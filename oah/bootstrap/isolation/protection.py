@@ -1,7 +1,5 @@
 """Probe the protections that a worker can enforce on this host."""
 
-from __future__ import annotations
-
 import os
 
 from oah.adapters.agents.host.sandbox.mechanisms import can_nest_sandbox

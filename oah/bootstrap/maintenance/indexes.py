@@ -1,7 +1,5 @@
 """Declare the leader's duty that builds the indexes of an upgraded database."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.ports.store.store import Store

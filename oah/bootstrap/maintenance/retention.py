@@ -1,7 +1,5 @@
 """Assemble the retention service for the leader and for manual pruning."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Give a worker its model prices. The price list is large, so it is loaded only when it is needed."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from oah.core.model.providers.prices import ModelCall, ModelPrices, TokenPrices

@@ -1,7 +1,5 @@
 """Start a worker's proxy. Its libraries and price list are loaded only then."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from oah.core.dialogue.config.profile import Profile

@@ -1,7 +1,5 @@
 """Build each pool's autoscaler from settings."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Build the Kubernetes adapters, importing them only if the settings require them."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 from typing import TYPE_CHECKING

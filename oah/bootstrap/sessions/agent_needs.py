@@ -1,7 +1,5 @@
 """Read from the profiles what the console must know to propose an agent."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Find out whether a failed start is the worker's fault, by repeating it without the session's settings."""
 
-from __future__ import annotations
-
 import logging
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Repair a host's sessions after their project or data directory has moved. No server may be using the data."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

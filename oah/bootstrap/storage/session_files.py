@@ -1,7 +1,5 @@
 """Assemble the API's access to the files of sessions."""
 
-from __future__ import annotations
-
 from oah.adapters.homes.snapshots.access import BlobSnapshots
 from oah.adapters.websocket.files import RemoteDirectory
 from oah.ports.blobs import Blobs

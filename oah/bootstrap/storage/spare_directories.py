@@ -1,7 +1,5 @@
 """Assemble a worker's spare directories."""
 
-from __future__ import annotations
-
 import shutil
 
 from oah.adapters.git.spare_checkouts import GitSpareCheckouts

@@ -1,7 +1,5 @@
 """Assemble a worker's checkouts, diff capture and file transfer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from pathlib import Path

@@ -10,8 +10,6 @@ Senders can read both values without permission to read entries. The server's ru
 because a restart or a failover can lose recent entries while keeping the key.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Callable, Iterator, Sequence

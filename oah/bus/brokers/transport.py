@@ -7,8 +7,6 @@ A broker may instead lease the oldest entries to one reader at a time, and repor
 then finishes a message, and the caller's repeats recover a lost one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import NamedTuple, Protocol

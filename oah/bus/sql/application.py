@@ -1,7 +1,5 @@
 """Keep the bus tables in an application's database, through its own SQLAlchemy engine."""
 
-from __future__ import annotations
-
 import logging
 import os
 import weakref

@@ -1,7 +1,5 @@
 """Provide transactions and batch statements for the bus tables, in OAH's database or an application's."""
 
-from __future__ import annotations
-
 import secrets
 import time
 import zlib

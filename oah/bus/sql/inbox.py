@@ -1,7 +1,5 @@
 """Store the messages that a participant has received, and suppress duplicates."""
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from collections import Counter

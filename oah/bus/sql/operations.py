@@ -1,7 +1,5 @@
 """Count, trace, redrive and prune the rows of the bus tables."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any

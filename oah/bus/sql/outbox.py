@@ -1,7 +1,5 @@
 """Store the messages that a participant sends, and lease them to dispatchers in route order."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import timedelta

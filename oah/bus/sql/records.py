@@ -1,7 +1,5 @@
 """Define the storage interfaces of the event bus. Every participant has its own outbox and inbox."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Answer a duplicate request, which shows that its sender is still waiting."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Find the messages in a caller's outbox that still await a response."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Record the sessions that `oah exec` has last used in a directory. A read-only home only loses the records."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Move and delete a directory so that an interruption leaves no partial one under its name."""
 
-from __future__ import annotations
-
 import errno
 import subprocess
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """End the use of a data directory before it is moved, repaired or deleted."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Callable

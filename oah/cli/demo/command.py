@@ -7,8 +7,6 @@ It exits with 0 only if every run completes and the interrupted run was recovere
 the recordings can be played.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import threading

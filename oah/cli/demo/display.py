@@ -1,7 +1,5 @@
 """Display the demo's progress and final summary."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from datetime import datetime

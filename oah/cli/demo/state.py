@@ -1,7 +1,5 @@
 """Track the progress of the demo."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Decide whether a command colours its output."""
 
-from __future__ import annotations
-
 import os
 
 

@@ -1,7 +1,5 @@
 """Ask questions in a terminal so that only text typed after a question can answer it."""
 
-from __future__ import annotations
-
 import os
 import sys
 import termios

@@ -1,7 +1,5 @@
 """Print a notice only once for each data directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

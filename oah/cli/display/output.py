@@ -4,8 +4,6 @@ Control characters are removed from table cells, so that user-supplied text cann
 operator's terminal.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import sys

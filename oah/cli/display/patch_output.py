@@ -1,7 +1,5 @@
 """Print patches. An agent wrote them, so none of their characters may act on the reader's terminal."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Tell a command that a person has typed from one that a script runs in a terminal."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

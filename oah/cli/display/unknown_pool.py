@@ -1,7 +1,5 @@
 """Warn a person who names a pool that nothing serves."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

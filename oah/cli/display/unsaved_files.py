@@ -1,7 +1,5 @@
 """Warn a person who closes a session whose files are not saved."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from oah.cli.errors import print_warning

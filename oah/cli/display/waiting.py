@@ -1,7 +1,5 @@
 """Tell the user on stderr what a waiting command is waiting for."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

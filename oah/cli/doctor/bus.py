@@ -1,7 +1,5 @@
 """Check the event bus without sending a request."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

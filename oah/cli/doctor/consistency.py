@@ -4,8 +4,6 @@ Every session with an eligible run must be ready, leased, parked or held, and in
 valid owner must be leased or parked for that owner.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta

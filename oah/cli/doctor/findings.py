@@ -1,7 +1,5 @@
 """Pure functions that turn settings and server information into `oah doctor` findings."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator, Mapping, Sequence

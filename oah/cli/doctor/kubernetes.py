@@ -1,7 +1,5 @@
 """Pure functions that turn Kubernetes cluster state into `oah doctor` findings."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Report the protections that the deployment's workers can enforce on their own hosts."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence, Sized
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Turn scaling decisions into `oah doctor` findings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Check how the database and Redis servers are operated."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Check that the workers write to the blob store that the API reads, by looking for the recordings of recent runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Parse the option values that name files for an agent: attachments, schemas and MCP servers."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Identifier types whose shell completion offers agent names and recent IDs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from importlib import resources

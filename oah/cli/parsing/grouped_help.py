@@ -1,7 +1,5 @@
 """A command whose help lists its options in sections."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

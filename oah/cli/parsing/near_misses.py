@@ -1,7 +1,5 @@
 """Name the right command when a user types one that other agent programs have."""
 
-from __future__ import annotations
-
 import click
 
 _PROMPT = "To send a prompt, use: oah exec 'PROMPT'"

@@ -1,7 +1,5 @@
 """The filters with which `oah run list`, `oah run cancel` and `oah requeue` select runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The caller's side of `oah.cli.preloader.fork_server`."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

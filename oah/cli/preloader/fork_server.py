@@ -7,8 +7,6 @@ be reused while the caller may still send signals to it.
 Forking is safe only with a single thread and no other open resources, so the server does no other work.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import os

@@ -1,7 +1,5 @@
 """Find the user's preloader, ask it for a server, and stop it."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

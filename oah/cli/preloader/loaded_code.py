@@ -1,7 +1,5 @@
 """Tell whether the code in this process is still the code on disk."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

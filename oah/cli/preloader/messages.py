@@ -1,7 +1,5 @@
 """Exchange JSON messages and descriptors with a fork server."""
 
-from __future__ import annotations
-
 import array
 import json
 import socket

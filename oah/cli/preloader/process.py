@@ -1,7 +1,5 @@
 """The preloader's process. See `oah.cli.preloader`."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import signal

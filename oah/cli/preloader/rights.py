@@ -1,7 +1,5 @@
 """Describe the rights and resources that a process passes on to its forks."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Change the command line that `ps` shows. A fork would otherwise show the project of the first server."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from contextlib import suppress

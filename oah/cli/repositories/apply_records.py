@@ -1,7 +1,5 @@
 """Find and delete the records of applies in the user's repositories."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Collection, Iterable

@@ -1,7 +1,5 @@
 """Run git in the user's own checkout, as the user."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

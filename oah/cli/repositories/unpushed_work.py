@@ -1,7 +1,5 @@
 """Notice work in the user's checkout that a session on the git server's branch would lack."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -4,8 +4,6 @@ Without a declaration, a command works on the stored data: it uses the running p
 project has private data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Flag, auto
 

@@ -1,7 +1,5 @@
 """Query a process's status endpoints, bypassing any proxy, because they are internal to the deployment."""
 
-from __future__ import annotations
-
 import json
 import urllib.error
 import urllib.request

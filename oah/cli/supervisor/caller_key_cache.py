@@ -1,7 +1,5 @@
 """Keep the callers' keys in a supervisor's memory, for the workers that ask for them."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

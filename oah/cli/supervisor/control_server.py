@@ -1,7 +1,5 @@
 """Answer the commands and workers that connect to a supervisor. See `oah.cli.supervisor.control`."""
 
-from __future__ import annotations
-
 import secrets
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Allow only one `oah up` per data directory, since two would keep restarting the same workers."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

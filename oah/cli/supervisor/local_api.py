@@ -1,7 +1,5 @@
 """The requests that a supervisor makes to its own API. The SDK would double the supervisor's memory."""
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

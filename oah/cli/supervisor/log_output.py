@@ -1,7 +1,5 @@
 """Merge child output, report child exits and count shutdown signals for a supervisor."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 import threading

@@ -4,8 +4,6 @@ Standard input is the connection to the command that has started it. With `--pre
 preloader behind.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Run a private server until its supervisor ends it."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Prepare the process of a private server: its settings and its log."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -4,8 +4,6 @@ Each child has its own process session, so Ctrl-C reaches only the supervisor. C
 (see `oah.cli.child`). The restart policy is in `oah.cli.supervisor.stack`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -6,8 +6,6 @@ The supervisor collects the demand, lets `decide` choose the pools, and gives th
 callers' keys, which every worker requests at each run.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Mapping

@@ -4,8 +4,6 @@ The command validates the settings and then replaces itself with this module. Th
 twice the memory of the supervisor, so this module must not import them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -4,8 +4,6 @@ With `OAH_SCALE__TARGET=processes`, the leader writes the desired workers to a s
 Workers survive leader changes. They drain and exit when their supervisor stops.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Iterator

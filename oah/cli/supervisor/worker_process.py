@@ -1,7 +1,5 @@
 """Run the session worker of `oah up` as a process of its own, while any private pool needs it."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import signal

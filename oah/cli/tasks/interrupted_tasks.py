@@ -4,8 +4,6 @@ Such a server runs a session only with the keys of a command, so these tasks wai
 API cannot know that, and calls them queued.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """Print the table of tasks, for a named change and for a terminal's list of sessions."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections import defaultdict

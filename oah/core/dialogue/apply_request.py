@@ -1,7 +1,5 @@
 """Show a child's change in the question with which a lead's program asks to apply it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any

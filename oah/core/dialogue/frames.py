@@ -8,8 +8,6 @@ JSON frames have a `type` field. The server sends `size`, `bound`, `unbound`, `s
 `taken_over`, `refused`, `waiting` and `end`. Viewers send `snapshot` (to request one) and `resize`.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Mapping

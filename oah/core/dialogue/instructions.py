@@ -4,8 +4,6 @@ A program records the instructions with which a conversation began, and ignores 
 therefore go before the next prompt. That also leaves the start of the conversation as the provider has cached it.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass, replace
 

@@ -3,8 +3,6 @@
 An agent that obeys the key gets no signal, so it can stay warm.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from enum import IntEnum
 

@@ -1,7 +1,5 @@
 """Turn a session's portable options into the arguments, variables and configuration of its program."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -8,8 +8,6 @@ The word is `begin` or the turn's decimal exit status. Each agent gets a new non
 escape character. Echoed input and output from other sessions therefore cannot be mistaken for a marker.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

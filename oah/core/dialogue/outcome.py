@@ -1,7 +1,5 @@
 """Determine a run's outcome from how its turn ended."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

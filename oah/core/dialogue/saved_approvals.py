@@ -4,8 +4,6 @@ A *saved approval* is a rule that a program writes after an answer such as "don'
 OAH, so the rule would outrank the session's permission level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Track the tool calls in a program's log, and report them as steps."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Complete a dialog that shows only part of a tool call with the input from the program's log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

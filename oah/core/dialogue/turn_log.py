@@ -1,7 +1,5 @@
 """Fold the events from a program's log into one turn's reply, error, steps and usage."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from oah.core.dialogue.config.signals import Signal

@@ -1,7 +1,5 @@
 """Check a turn's elapsed time against its run timeout, deadline and idle timeout."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

@@ -4,8 +4,6 @@ Every entry passes unless OAH must own it. An entry's name decides whether it ca
 later version need no change here.
 """
 
-from __future__ import annotations
-
 import json
 import posixpath
 import re

@@ -1,7 +1,5 @@
 """Extract the restrictions from a user's own agent settings, without their permissions."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -1,7 +1,5 @@
 """Distinct identifier types, so that the type checker catches mixed-up IDs."""
 
-from __future__ import annotations
-
 from typing import NewType
 
 WorkspaceId = NewType("WorkspaceId", str)

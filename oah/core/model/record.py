@@ -1,7 +1,5 @@
 """Define value classes that are created several times for every run."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import dataclass_transform
 

@@ -7,8 +7,6 @@ because it would otherwise run with more rights than its caller gave it. A new f
 must therefore have such a name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any, ClassVar, Protocol

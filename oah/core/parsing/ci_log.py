@@ -1,7 +1,5 @@
 """Find the failure in the log of a CI job. The end of a log is often clean-up or a report."""
 
-from __future__ import annotations
-
 import re
 
 from oah.core.parsing.markdown.characters import printable, split_plain_lines

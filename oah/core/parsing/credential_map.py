@@ -4,8 +4,6 @@ A value is often a whole file, such as a kubeconfig. Its `kind: Config` line and
 result is a map with one flag for each byte of the value. Text of an unknown shape counts as credential material.
 """
 
-from __future__ import annotations
-
 import binascii
 import re
 from collections.abc import Iterable, Iterator

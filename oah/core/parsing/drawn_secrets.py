@@ -1,7 +1,5 @@
 """Follow a secret that a full-screen program draws a few characters at a time, as a model's reply streams in."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 

@@ -3,8 +3,6 @@
 Programs parse such a value and print its fields alone, where a search for the whole value finds nothing.
 """
 
-from __future__ import annotations
-
 import re
 
 _URL_PASSWORD = re.compile(r"://[^\s/:@]*:([^\s/]+)@")

@@ -1,7 +1,5 @@
 """Filter the text that passes between a forge and an agent."""
 
-from __future__ import annotations
-
 from oah.core.parsing.markdown.characters import printable
 from oah.core.parsing.markdown.incoming import read_visible
 from oah.core.parsing.markdown.outgoing import CUT_NOTE, defuse, defuse_title, escape_quick_actions

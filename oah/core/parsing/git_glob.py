@@ -1,7 +1,5 @@
 """Match paths as git matches a `:(glob)` pathspec, for code that has a list of paths but no repository."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from fnmatch import fnmatchcase

@@ -3,8 +3,6 @@
 The grammar is stricter than git's, so that a URL cannot be an option, a local path or another transport.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Parse the entries of a host list, such as `example.com`, `*.example.com` or `localhost:5432`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address

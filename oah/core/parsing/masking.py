@@ -4,8 +4,6 @@ The URLs that appear in errors are often malformed, so no URL parser is used. If
 credentials of both readings are masked.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

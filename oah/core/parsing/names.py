@@ -1,7 +1,5 @@
 """Match a typed name against known names, and suggest the nearest one for a typo."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterable
 

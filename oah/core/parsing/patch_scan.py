@@ -1,7 +1,5 @@
 """Search a git patch for secrets, including its compressed binary files."""
 
-from __future__ import annotations
-
 import base64
 import re
 import zlib

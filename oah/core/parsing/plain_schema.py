@@ -5,8 +5,6 @@ The validator is native code that holds the interpreter's lock, and a few kiloby
 that Pydantic writes are plain. Any other schema is compiled in a disposable process, which gives the same result.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Parse the HTTP header `Retry-After`."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime

@@ -9,8 +9,6 @@ Programs also reformat files, so each line of a value is masked on its own. A li
 credential material, which `credential_map` identifies.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """Ask a model for JSON that satisfies a schema, and validate its reply."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, NamedTuple, NoReturn
 

@@ -1,7 +1,5 @@
 """Decode text files as editors and shells on any platform save them, and remove or reveal control characters."""
 
-from __future__ import annotations
-
 import re
 
 import webencodings

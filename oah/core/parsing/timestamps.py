@@ -1,7 +1,5 @@
 """Write timestamps in the form of RFC 3339."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Read and write TOML files that people edit. An error names the file, the line and the remedy."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

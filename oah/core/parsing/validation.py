@@ -3,8 +3,6 @@
 Importing pydantic is slow, so modules that `oah --help` or `oah.client` load must not import this one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import Enum
 from types import NoneType

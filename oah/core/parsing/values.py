@@ -4,8 +4,6 @@ Each parser raises `ValueError` with examples of valid input. The message omits 
 was assigned to the wrong setting.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import UTC, datetime, time, timedelta, tzinfo

@@ -1,7 +1,5 @@
 """Compare version numbers."""
 
-from __future__ import annotations
-
 import re
 
 _NUMBERS = re.compile(r"\d+(\.\d+)*")

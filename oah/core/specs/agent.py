@@ -1,7 +1,5 @@
 """The nested fields of the options that configure a coding agent."""
 
-from __future__ import annotations
-
 import base64
 from typing import Annotated, Literal, Self
 

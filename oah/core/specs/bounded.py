@@ -1,7 +1,5 @@
 """Limit the errors that validating a document can produce. Each error takes about a kilobyte of memory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """Parse the file in which a repository describes its environment."""
 
-from __future__ import annotations
-
 from itertools import dropwhile
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Describe pydantic's validation errors in terms of the request's JSON fields."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, get_args
 

@@ -1,7 +1,5 @@
 """Validate a part of a TOML file against a specification."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

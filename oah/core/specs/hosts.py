@@ -1,7 +1,5 @@
 """The type of a field that holds a host list."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from pydantic import AfterValidator, Field

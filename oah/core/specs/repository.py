@@ -1,7 +1,5 @@
 """The fields of a repository and of a request to publish."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Self
 

@@ -1,7 +1,5 @@
 """The fields of a new session."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, Literal
 

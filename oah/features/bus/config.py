@@ -1,7 +1,5 @@
 """Resolve the URL of the event bus broker."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from oah.settings import Settings

@@ -1,7 +1,5 @@
 """Test the event bus as an application would, for `oah doctor`."""
 
-from __future__ import annotations
-
 import secrets
 import tempfile
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Erase, redirect and prune the requests of the event bus."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Assemble the event bus relay and the built-in runtime, as `oah-relay` or inside a controller."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Routes that inspect and operate the event bus."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 
 from fastapi import APIRouter

@@ -1,7 +1,5 @@
 """Routes for named changes, which apply one prompt or script to many stored repositories."""
 
-from __future__ import annotations
-
 from functools import cache, partial
 from typing import Annotated
 

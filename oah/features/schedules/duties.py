@@ -1,7 +1,5 @@
 """Assemble the cron scheduler."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.controller.config import ControllerConfig

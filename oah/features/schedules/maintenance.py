@@ -1,7 +1,5 @@
 """Report the schedules that produce no runs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Cron schedules that submit runs, and their firing history."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

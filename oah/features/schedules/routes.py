@@ -1,7 +1,5 @@
 """Routes for cron schedules."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from fastapi import APIRouter

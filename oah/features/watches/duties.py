@@ -1,7 +1,5 @@
 """Assemble the services for watched repositories."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Watched repositories, and OAH's record of each issue and pull request in them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Routes for watched repositories, and the webhook that their forges call."""
 
-from __future__ import annotations
-
 from fastapi import APIRouter, Request
 from starlette.concurrency import run_in_threadpool
 from starlette.responses import Response

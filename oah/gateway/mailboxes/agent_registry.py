@@ -4,8 +4,6 @@ Each workspace's registry is an ordinary mailbox, in which an agent's card is th
 is therefore durable, shared by all gateways, and readable by any client with mailbox access.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -4,8 +4,6 @@ A batch that a client waits for is written at once. Any other waits a moment for
 unavailable, the clients get that error and the batch is still retried, because the gateway keeps extending its leases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ expires. Each message is acknowledged individually. In the `mq9` mode, an ACK al
 the same fetch. It never covers those that other members are still processing.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

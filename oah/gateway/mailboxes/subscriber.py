@@ -5,8 +5,6 @@ first read, so no message is missed. Reads follow the client's pace, which lets 
 backlog.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence

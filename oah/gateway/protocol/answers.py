@@ -4,8 +4,6 @@ The reply subject takes JetStream's acknowledgements. It names the message, its 
 come from any connection. DELETE and ACK are the mq9 protocol's forms of an acknowledgement.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from datetime import timedelta

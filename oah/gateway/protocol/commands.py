@@ -3,8 +3,6 @@
 Subjects and subscription IDs are decoded with `surrogateescape`, so invalid UTF-8 round-trips unchanged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Encode the NATS frames that the server sends to clients."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

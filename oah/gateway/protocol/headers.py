@@ -3,8 +3,6 @@
 A sender's headers are preserved verbatim, except for reserved names. Names are case-sensitive, as in the protocol.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from oah.gateway.protocol.commands import UTF8_ERRORS

@@ -1,7 +1,5 @@
 """Convert NATS publishes to mailbox messages, and build the headers for delivery."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.core.model.ids import WorkspaceId

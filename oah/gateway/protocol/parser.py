@@ -5,8 +5,6 @@ Memory is bounded by one control line, one payload and the chunk being fed. An o
 declared length, before it is buffered.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

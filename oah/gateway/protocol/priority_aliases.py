@@ -4,8 +4,6 @@ A mailbox's address may end in either word, and that mailbox takes precedence. A
 these clients fail to list a priority that they do not know.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ Older clients treat any `error` field as a failure and expect `msg_id` as a stri
 names of both versions.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ Routing is in memory and limited to one workspace in one process; gateways share
 bypass the router, so wildcard subscriptions cannot observe them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oah.core.model.ids import WorkspaceId

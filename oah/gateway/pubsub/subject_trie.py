@@ -1,7 +1,5 @@
 """Match ordinary subjects to subscriptions with a trie. `*` matches one token and `>` matches the rest."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Protocol
 

@@ -3,8 +3,6 @@
 An *epoch* is one generation of the data in Redis. A loss of that data starts a new epoch.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from oah.core.model.ids import EpochId

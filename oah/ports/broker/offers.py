@@ -1,7 +1,5 @@
 """Interface through which the workers of a pool share their load, in order to divide ready runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta

@@ -3,8 +3,6 @@
 Claims do not use this interface.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Store interface for leads and their children. `lead` is a session's ID, or the actor of an API key."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Storage for a workspace's git repositories and for the checkouts of its sessions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """The SQL store with all of its repositories. Code that needs only a few of them names those."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

@@ -4,8 +4,6 @@ Deliveries form a transactional outbox: the transaction that writes an event als
 row is the source of truth for past and pending attempts. Job queues carry only the webhook ID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Create, authenticate and revoke API keys. Secrets are returned once and stored only as digests."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass

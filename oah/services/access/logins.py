@@ -4,8 +4,6 @@ A key creates a one-time code, and the browser exchanges the code for a token. T
 them expires or is revoked.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.core.model.access.workspace import ApiKey

@@ -4,8 +4,6 @@ The format is `oahr.<run>.<attempt>.<mac>`. The MAC is HMAC-SHA256 over the run 
 claim token. Keys need no storage or revocation: a key is valid only while SQL lists its attempt as active.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Iterable

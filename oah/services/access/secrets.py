@@ -1,7 +1,5 @@
 """Store a workspace's secrets encrypted, and resolve secrets for its sessions."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 

@@ -4,8 +4,6 @@ An ID is a kind, an underscore and 26 characters. These begin with a timestamp, 
 abbreviation. A prefix works too, with or without the kind.
 """
 
-from __future__ import annotations
-
 import re
 
 from oah.core.model.access.actor import CALLER, split_key_actor

@@ -7,8 +7,6 @@ A terminal gets a key that does not work yet, and a short code. The key becomes 
 signs in.
 """
 
-from __future__ import annotations
-
 import hmac
 import logging
 import re

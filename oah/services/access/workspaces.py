@@ -1,7 +1,5 @@
 """Create, update and resolve workspaces."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Find out why the runs of a lead's children are queued, and notify the lead of runs that will not start soon."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -3,8 +3,6 @@
 Such an agent has no session. Its children belong to the *actor* of its API key, the identity under which the key acts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

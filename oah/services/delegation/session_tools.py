@@ -3,8 +3,6 @@
 Steps that need the agent's files, such as merging a child's change, are passed to the session's worker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any, assert_never

@@ -5,8 +5,6 @@ A worker also checks the breakers when it starts a run. The leader does not wait
 session that stays in a ready queue counts as load and could make the autoscaler add workers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oah.core.model.ids import EpochId, SessionId

@@ -9,8 +9,6 @@ Redis has it leased.
 Caps are counted with sets, because a set can be checked against SQL whereas a counter would drift.
 """
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass, field
 

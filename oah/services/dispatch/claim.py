@@ -4,8 +4,6 @@ Unlike other state changes, a claim goes to Redis before SQL. The worker records
 it until a reply arrives. Repeating the request after a lost reply returns the same sessions.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.errors import Backpressure, EpochMismatch, Rebuilding, Unavailable

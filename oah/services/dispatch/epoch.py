@@ -5,8 +5,6 @@ with a compare-and-set. It then writes the ID to Redis, but only if Redis still 
 stalled leader therefore cannot overwrite a newer epoch.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.model.dispatch.epoch import EpochView

@@ -7,8 +7,6 @@ reports a lane for `wait`, the binding is cleared in SQL and any worker may star
 A *portable* session is one that any host can restore. It waits for its host only for the shorter time `preference`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta

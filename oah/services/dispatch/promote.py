@@ -5,8 +5,6 @@ in if no promotion has run for two seconds. The due entries stay in Redis until 
 completes an interrupted one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.model.ids import EpochId

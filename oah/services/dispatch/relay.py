@@ -1,7 +1,5 @@
 """Enqueue runs that were committed to SQL but did not reach Redis. Idempotent and safe in any process."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

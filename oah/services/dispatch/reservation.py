@@ -4,8 +4,6 @@ They would share one leader lease and replace each other's epoch, which stops di
 the key prefix in the name of its SQL database before it starts work, and renews the reservation while it runs.
 """
 
-from __future__ import annotations
-
 import logging
 from datetime import timedelta
 from functools import cached_property

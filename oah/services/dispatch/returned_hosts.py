@@ -1,7 +1,5 @@
 """Resume the sessions that were held for the files on a host, once that host has a worker again."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.model.fleet.worker import WorkerState

@@ -15,8 +15,6 @@ Starting takes two statements: one locks the sessions in ID order, and the next 
 use a snapshot from before the lock, and could start a cancelled run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Send commands to workers by storing them in SQL and notifying the workers through Redis."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Cordon and uncordon workers by name. Cordons are stored in SQL, so they survive worker restarts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

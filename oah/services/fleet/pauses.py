@@ -4,8 +4,6 @@ Changes are committed to SQL, then copied to Redis immediately or by the next re
 claimed may still start. Active runs, including those waiting for an answer, continue.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.model.dispatch.group import ALL, Cap, Group, GroupKind, Pause, group_for_workspace

@@ -3,8 +3,6 @@
 All state is in SQL, so a new leader can resume a rollout. Each step is committed together with its worker commands.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 The leader runs both tasks. Dead letters for quarantined runs are written by the quarantining transaction instead.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 from datetime import timedelta

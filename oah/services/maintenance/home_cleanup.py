@@ -5,8 +5,6 @@ session row is deleted only if the database has recorded that it deleted the row
 database, or to a newer copy of this one.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Each job kind has a handler that processes one chunk and saves its progress in t
 dies, another resumes after the last committed chunk.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field

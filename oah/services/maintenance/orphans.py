@@ -3,8 +3,6 @@
 Only an operator deletes them, and only with a database that owns the store. See `oah.core.policy.storage.ownership`.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ A blob is deleted before the row that references it. A crash in between leaves a
 as a missing recording and the next scan removes. The opposite order would leak the file.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Run retention as fast as records expire, and report how far it is behind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 

@@ -3,8 +3,6 @@
 `oah.core.policy.storage.shared_bases` explains the order of the steps.
 """
 
-from __future__ import annotations
-
 from oah.core.model.storage.artifact import home_archive_prefix
 from oah.core.policy.storage import shared_bases as policy
 from oah.ports.blobs import Blobs

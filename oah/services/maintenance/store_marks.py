@@ -1,7 +1,5 @@
 """Read and write the marks of the deployments that use a blob store. See `oah.core.policy.storage.ownership`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.policy.storage.ownership import MARKS_ROOT, Deployment, Mark, is_mark_key

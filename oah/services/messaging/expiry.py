@@ -1,7 +1,5 @@
 """Expire mailboxes, messages and leases, release delayed messages, and notify readers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Build the timeline of a message's delivery."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -3,8 +3,6 @@
 A wake is committed together with its message, so the notifications sent here can safely be lost or repeated.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

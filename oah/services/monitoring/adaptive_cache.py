@@ -1,7 +1,5 @@
 """Cache slow counts. A result that took over 20 ms is reused for 20 times as long as it took."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oah.ports.clock import Clock

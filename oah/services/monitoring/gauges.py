@@ -3,8 +3,6 @@
 Collection runs in the background, so a scrape runs no query.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from datetime import timedelta

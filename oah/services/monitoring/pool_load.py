@@ -7,8 +7,6 @@ A session counts once, at its profile's slot weight, however many runs it has qu
 would not help: it is capped, paused, has an unserved profile, or is bound to a full host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Report pool capacity, load and recent scaling decisions to operators and external autoscalers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

@@ -3,8 +3,6 @@
 Names such as `readySessionCount` are fixed by the public API. The fields below define them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Export the totals in SQL as the leader's counters, so that each leader continues with the same values."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from datetime import timedelta

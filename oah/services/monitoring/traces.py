@@ -5,8 +5,6 @@ Building traces from SQL adds no work to submit or settle, and covers attempts w
 Each batch of up to 200 runs costs four queries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Explain why runs are waiting and find stuck work. Queries are read-only and batched across runs."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Present the health of recent work as gauges, and as a document for the API and `oah doctor`."""
 
-from __future__ import annotations
-
 from oah.core import documents
 from oah.ports.store.monitoring.activity import WorkHealth
 from oah.ports.telemetry import Telemetry

@@ -4,8 +4,6 @@ The Redis and database clocks are compared with CLOCK_BOOTTIME. After a jump or 
 workers can look as stale as those of dead ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oah.core.policy.recovery import clock_jumps

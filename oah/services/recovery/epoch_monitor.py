@@ -1,7 +1,5 @@
 """Check the epoch in each pass of the leader, and rebuild Redis when that is needed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oah.core.model.ids import EpochId

@@ -1,7 +1,5 @@
 """Process expired Redis leases once a second."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ SQL (by the caller), Redis, then the clocks. If either store is unavailable, the
 decided.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

@@ -5,8 +5,6 @@ present two seconds later, which excludes updates in flight. Repairs are idempot
 late repair is harmless.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta

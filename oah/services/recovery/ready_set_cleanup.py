@@ -6,8 +6,6 @@ stale owners by `stale_owners.py`.
 The leader scans one page of 1,000 entries every ten seconds. A claim that reaches a stray entry also removes it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import timedelta
 

@@ -5,8 +5,6 @@ misplaced two seconds later, which excludes races. Sessions not yet enqueued in 
 pacing, and do not count as repairs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

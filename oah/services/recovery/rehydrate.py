@@ -5,8 +5,6 @@ take a session from a live owner. The epoch then opens and the ready sets are fi
 and no data is wiped. Every step is idempotent, so the next leader can finish an interrupted rebuild.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

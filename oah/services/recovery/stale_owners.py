@@ -1,7 +1,5 @@
 """Periodically check every owner row with a stale liveness mark, independently of Redis's lease lists."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta

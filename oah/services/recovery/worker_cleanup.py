@@ -1,7 +1,5 @@
 """Log the loss of workers, and remove their Redis keys, once they own no sessions in SQL."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The worker's services and the stored state that the repository steps of one attempt share."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager

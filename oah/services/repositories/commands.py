@@ -4,8 +4,6 @@ A lock file must not gain the address of a worker's proxy. An address that the b
 already name does not count.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Callable, Collection

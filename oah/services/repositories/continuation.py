@@ -1,7 +1,5 @@
 """Find the branches of the pull request that a session continues."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from oah.core.model.repositories.repository import Checkout, GitRepository

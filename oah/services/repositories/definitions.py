@@ -1,7 +1,5 @@
 """Resolve the repository of a session, and check that a session can publish."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Read and close a change's pull request, at the pace that its forge allows."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from oah.core.model.changes.change import MemberKey

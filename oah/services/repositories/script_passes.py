@@ -3,8 +3,6 @@
 The record is stored in the clone, so it matches the files in every snapshot and after the loss of a worker.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, replace
 

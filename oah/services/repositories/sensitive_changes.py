@@ -1,7 +1,5 @@
 """Name the sensitive files in a push, and hold the push back if it needs a writer's release."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oah.core.model.repositories.branches import Branches

@@ -1,7 +1,5 @@
 """Read a repository's environment during one attempt, and give its variables to the commands and the agent."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shlex

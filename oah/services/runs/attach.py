@@ -1,7 +1,5 @@
 """Locate a session's terminal using the address and token in its worker's heartbeat."""
 
-from __future__ import annotations
-
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import Run
 from oah.errors import Conflict, NotFound

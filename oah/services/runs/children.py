@@ -4,8 +4,6 @@ The agent authenticates with its run key, and its writes are fenced by its attem
 not found. Children belong to the run, so a later attempt inherits those of earlier attempts.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

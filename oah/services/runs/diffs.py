@@ -1,7 +1,5 @@
 """Read the patch of a run or of a whole session."""
 
-from __future__ import annotations
-
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.delegation import read_delegated

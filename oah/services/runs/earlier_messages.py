@@ -1,7 +1,5 @@
 """Read the messages that an agent wrote before its final reply, or before its open question."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from oah.core.model.runs.event import Event

@@ -1,7 +1,5 @@
 """Read pages of events from SQL for streaming, and detect gaps left by retention."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Deliver a user's input to a waiting run, as the answer to its question or as typed text."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass

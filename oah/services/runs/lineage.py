@@ -1,7 +1,5 @@
 """Find the ancestors of a session that an agent has created, and apply their present rights to it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from oah.core.model.ids import RunId

@@ -3,8 +3,6 @@
 The run resumes when its worker has a free slot. An invalid answer is rejected with the list of valid choices.
 """
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ closes the original session. The original keeps its finished runs, its events an
 that have not started follow the key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Parse the filters that select runs to list, cancel or requeue, and serialize those filters for maintenance jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, fields
 from datetime import UTC, datetime

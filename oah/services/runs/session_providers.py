@@ -1,7 +1,5 @@
 """Find the provider to which each session's prompts go, for display."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from oah.core.documents.sessions import SessionProvider

@@ -4,8 +4,6 @@ The submit stores a command under the ID that the new run would have. The worker
 records the result.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -4,8 +4,6 @@ Callers authenticate with a run key or an API key. Changes are committed to SQL;
 effort.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace

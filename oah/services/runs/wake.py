@@ -3,8 +3,6 @@
 A *sleeping* run waits for a person's answer without a process or a lease. The leader checks these runs once a second.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.model.ids import EpochId

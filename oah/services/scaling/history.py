@@ -1,7 +1,5 @@
 """Record a pool's scaling decisions and metrics, skipping consecutive duplicates."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, replace

@@ -4,8 +4,6 @@ Each pass starts from the pods' documents, and the marks of finished work are an
 continues where the last one stopped.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

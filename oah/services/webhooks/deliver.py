@@ -3,8 +3,6 @@
 Delivery is at least once. If the process dies before recording a response, the delivery is sent again with the same ID.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, field

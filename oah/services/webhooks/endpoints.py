@@ -1,7 +1,5 @@
 """Create, update and test webhook endpoints. Signing secrets are returned only once."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Decide who may instruct the bridge, and in which channels. The arguments are Slack's own documents."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet

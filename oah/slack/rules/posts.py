@@ -3,8 +3,6 @@
 Each post ends with a `context` block whose ID is its mark. A `markdown` block would lose that ID.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

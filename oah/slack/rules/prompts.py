@@ -1,7 +1,5 @@
 """Turn a mention and its thread into a prompt."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence

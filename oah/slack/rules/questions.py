@@ -3,8 +3,6 @@
 An approval counts only if the thread has shown exactly what it approves, and only for that one call.
 """
 
-from __future__ import annotations
-
 from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.parsing.forge_text import printable
 from oah.core.policy.runs.question_texts import describe_question, is_lasting

@@ -4,8 +4,6 @@ The result is in Slack's encoding, like a message's own `text`, so that `prompts
 that has no form as text, such as an image, is named in `Message.left_out`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Turn an agent's answer into Markdown texts that fit Slack's posts and notify nobody."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Sequence

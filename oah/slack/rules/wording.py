@@ -1,7 +1,5 @@
 """The sentences that the bridge says. They name no ID or code, and give a next step to a person who has only Slack."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Any

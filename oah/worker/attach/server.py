@@ -5,8 +5,6 @@ are `GET /sessions/{id}/screen` and the WebSockets `/sessions/{id}/terminal` and
 WebSocket `/sessions/{id}/files` needs the token too.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 import logging

@@ -4,8 +4,6 @@ Each viewer has an output offset. A viewer that falls behind the buffer receives
 snapshot, at most five times a second.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from datetime import timedelta

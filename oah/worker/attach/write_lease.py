@@ -3,8 +3,6 @@
 Another writer must request a takeover explicitly, and both are notified.
 """
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass, field
 

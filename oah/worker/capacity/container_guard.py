@@ -4,8 +4,6 @@
 those may all be blocked when it has to act.
 """
 
-from __future__ import annotations
-
 import math
 import threading
 from datetime import timedelta

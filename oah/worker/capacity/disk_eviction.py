@@ -5,8 +5,6 @@ With less than 1 GiB free, the warm agents of large sessions are closed too, so 
 If the blob store is on the same disk, the snapshots of evicted sessions still take space there.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import logging

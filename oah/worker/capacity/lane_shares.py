@@ -3,8 +3,6 @@
 Weights are capped at the worker's slot count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oah.core.model.dispatch.lane import Lane

@@ -1,7 +1,5 @@
 """Predict how much memory a worker's new agents will need, from their profiles and from recent runs."""
 
-from __future__ import annotations
-
 import math
 import threading
 from collections import defaultdict, deque

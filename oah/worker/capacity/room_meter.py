@@ -1,7 +1,5 @@
 """Apply the capacity policy to a worker's current state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 

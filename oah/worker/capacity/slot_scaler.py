@@ -8,8 +8,6 @@ Slots reserved for subagents do not count as free for other runs. A cordoned or 
 resume its own runs.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence

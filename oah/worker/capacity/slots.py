@@ -4,8 +4,6 @@ A slot becomes idle once the turn has ended and the agent is closed or kept warm
 separately. An assignment uses one thread, but occupies as many slots as its profile's weight.
 """
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable

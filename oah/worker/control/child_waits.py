@@ -5,8 +5,6 @@ cap. When the last child ends, it becomes claimable in the `resume` class, ahead
 `running` only once it has a slot, which is the state its agent waits for.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

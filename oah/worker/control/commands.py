@@ -1,7 +1,5 @@
 """Read worker commands from SQL and execute them in order."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A transient cordon, caused by a drain, a rollout or an unkillable agent, lasts u
 cordon is stored in SQL and applied before the first claim. It lasts until it is removed or expires.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A drain can be cancelled until the worker is empty. The worker then exits so tha
 it is embedded or was asked to stay.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Sequence

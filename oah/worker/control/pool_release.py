@@ -1,7 +1,5 @@
 """Give up the sessions of the pools that a session worker no longer serves."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Move a single-use worker through its stages. `oah/core/policy/scaling/pod_life.py` decides them."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace

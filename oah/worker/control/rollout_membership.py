@@ -5,8 +5,6 @@ runs into the `resume` class, which members do not claim. Restarted workers are 
 before any other. If a released run has waited for `RELEASED_RUN_WAIT`, members claim it too.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

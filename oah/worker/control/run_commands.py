@@ -1,7 +1,5 @@
 """Handle commands for individual runs and sessions: steer, input, kill, lend, files and close."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 

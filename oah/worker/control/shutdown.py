@@ -5,8 +5,6 @@ Runs that wait for an answer are released within seconds. It then closes all age
 while the worker keeps running.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

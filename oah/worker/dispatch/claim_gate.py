@@ -1,7 +1,5 @@
 """Keep the claimer and listener in sync when the worker's ability to accept runs changes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oah.worker.dispatch.claimer import Claimer

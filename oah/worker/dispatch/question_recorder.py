@@ -1,7 +1,5 @@
 """Record agent questions and automatic answers from the settler's thread."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence

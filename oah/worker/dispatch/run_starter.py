@@ -3,8 +3,6 @@
 If the start transaction's result is uncertain, nothing is released until it has been read back.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Sequence

@@ -3,8 +3,6 @@
 Each heartbeat carries a histogram, so nothing is stored per run, and the samples of a dead worker are lost.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, deque
 from collections.abc import Mapping

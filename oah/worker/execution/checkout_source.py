@@ -1,7 +1,5 @@
 """Let a restore reach the session's git server, which it needs only to replace a damaged base."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Take a turn's checkpoints in the background."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Advance an attempt for each assignment."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oah.ports.secrets import Secrets

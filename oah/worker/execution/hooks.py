@@ -4,8 +4,6 @@ Only `before_run` hooks block. The others run on a small thread pool with a boun
 session events; successes are only counted.
 """
 
-from __future__ import annotations
-
 import logging
 import queue
 import threading

@@ -1,7 +1,5 @@
 """Read the attachments that `oah exec` has left at their place on the user's machine."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import os

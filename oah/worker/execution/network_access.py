@@ -7,8 +7,6 @@ Before the agent starts, its process opens listening sockets on the namespace's 
 the worker. The proxy then knows each connection's session from its socket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

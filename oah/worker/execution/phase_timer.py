@@ -1,7 +1,5 @@
 """Measure the time that an attempt spends in each phase."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from oah.ports.clock import Clock

@@ -1,7 +1,5 @@
 """Leave a profile to healthy peers while its program, or git, cannot start on this worker."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

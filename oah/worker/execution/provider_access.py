@@ -5,8 +5,6 @@ The proxy starts with the first such session. A placeholder is valid while the w
 covers a warm agent between its runs.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 `oah.core.policy.recovery.repeats` has the rules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 

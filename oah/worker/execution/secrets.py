@@ -1,7 +1,5 @@
 """Resolve a session's secrets for each attempt, and keep them out of the attempt's results."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import field, replace
 

@@ -1,7 +1,5 @@
 """Give a model the steering text that an earlier attempt has left unread, and record which text it has had."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from dataclasses import replace

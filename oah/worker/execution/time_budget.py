@@ -1,7 +1,5 @@
 """Count an attempt's working time against its run's timeout and deadline."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.core.model.runs.timeout import TimeoutReason

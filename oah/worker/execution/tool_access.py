@@ -4,8 +4,6 @@ A warm agent outlives its run key, so it gets a placeholder for the current one.
 it has a result. Neither a long wait nor a restart of the API therefore costs a model request.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable, Set

@@ -1,7 +1,5 @@
 """Send one turn to an agent. The kind of turn decides what its request carries."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Wrap a store so that each of its calls waits out an outage of the database."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Leave a workspace's sessions to other workers while an open breaker keeps this worker from them."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Handle lost leases and stop requests reported by the SQL liveness mark."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ the session's deadline, which is sent to the PTY host immediately. Agents are ki
 the main loop hangs. A hung main loop also stops both confirmations.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

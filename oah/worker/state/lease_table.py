@@ -5,8 +5,6 @@ of its latest confirmed renewal or mark, plus the lease, minus the safety margin
 renewal threads share the table, so each method holds the lock only briefly.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace

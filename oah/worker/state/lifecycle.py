@@ -1,7 +1,5 @@
 """The state that decides whether a worker takes runs, and whether it is leaving. All of its threads share it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.model.fleet.drain import DrainOptions

@@ -5,8 +5,6 @@ The proxy's threads and the attempt's slot thread share these objects.
 An attempt stores its running total, with one or two writes for each response, so a repeated write counts nothing twice.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import threading

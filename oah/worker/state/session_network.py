@@ -1,7 +1,5 @@
 """The private network of a session's programs, and the connections that it has refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 

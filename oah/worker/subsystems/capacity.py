@@ -1,7 +1,5 @@
 """Build the slots, and the components that decide how many runs fit into them."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 

@@ -1,7 +1,5 @@
 """Build the components that obey commands, report to the fleet, and drain or retire a worker."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Build the components that claim sessions, start their runs and record the outcomes."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Build the components that renew a worker's leases, and that end an attempt whose lease is lost."""
 
-from __future__ import annotations
-
 from oah.worker.context import WorkerContext
 from oah.worker.leases.loss_handler import LeaseLossHandler
 from oah.worker.leases.renewal import HealthMonitor, LeaseRenewer, LivenessMarker

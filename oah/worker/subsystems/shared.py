@@ -1,7 +1,5 @@
 """The state and the signals that all of a worker's subsystems share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
 from datetime import timedelta

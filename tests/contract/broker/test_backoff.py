@@ -1,7 +1,5 @@
 """Test that a held, parked session keeps its owner, which is notified only when the hold ends."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

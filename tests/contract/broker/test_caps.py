@@ -1,7 +1,5 @@
 """Test broker concurrency caps, pauses and priorities on every Redis backend."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Test epoch fencing and rebuilds, during which claims are refused and the owner in SQL wins."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test host affinity: only the host that has a session's home can claim it, until that host disappears."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Test the start order across agents, hosts, pools, slot weights and warm sessions."""
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Test detection and removal of orphaned ready-set entries on every Redis backend."""
 
-from __future__ import annotations
-
 import pytest
 
 from oah.core.model.dispatch.lane import Lane

@@ -1,7 +1,5 @@
 """Test checking the ready queue against SQL. Faults seen in two consecutive checks are repaired."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 

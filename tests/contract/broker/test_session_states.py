@@ -1,7 +1,5 @@
 """Test every broker script against every session state on every Redis backend."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 

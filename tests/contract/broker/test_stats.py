@@ -1,7 +1,5 @@
 """Test queue depth, age and capped-session statistics on every Redis backend."""
 
-from __future__ import annotations
-
 import random
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Test reading and updating workspaces, keys, sessions, runs and events."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

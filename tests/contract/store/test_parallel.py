@@ -1,7 +1,5 @@
 """Test that concurrent store access causes no deadlocks, lost updates or broken invariants."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Test the webhook outbox: one delivery per webhook commits with its event, and attempts are logged."""
 
-from __future__ import annotations
-
 import json
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """Test busy-session policies, steering and cancellation over HTTP."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager

@@ -1,7 +1,5 @@
 """Test creating and accessing child runs over HTTP with a run key."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Test mailbox subscriptions, long polling, leases and reader limits over HTTP."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import socket

@@ -1,7 +1,5 @@
 """Test mailbox and message operations over HTTP on both databases."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import secrets

@@ -1,7 +1,5 @@
 """Test sending, reading and acknowledging agent messages over HTTP, and manual wakes."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import httpx

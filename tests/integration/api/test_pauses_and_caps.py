@@ -1,7 +1,5 @@
 """Test that pauses and caps set over HTTP apply immediately and are audited."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Test that queue and pool statistics agree across interfaces, and test the autoscaler metric."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import timedelta

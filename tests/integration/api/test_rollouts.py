@@ -1,7 +1,5 @@
 """Test rollouts over HTTP with changing leaders and simulated workers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

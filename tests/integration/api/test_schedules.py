@@ -1,7 +1,5 @@
 """Test schedules over HTTP and the CLI."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Test that a session's place in the queue follows its next run."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.core.model.dispatch.lane import Lane

@@ -1,7 +1,5 @@
 """Test steps, progress, input and questions over HTTP, and the scope and lifetime of run keys."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test webhook management, secret handling and validation over HTTP."""
 
-from __future__ import annotations
-
 import pytest
 
 from oah.core.policy.webhooks.delivery import DEFAULT_EVENTS

@@ -1,7 +1,5 @@
 """Test `oah db prune` with the configured retention rules."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

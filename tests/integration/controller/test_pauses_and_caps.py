@@ -1,7 +1,5 @@
 """Test that pauses and caps in SQL reach the broker, including after outages and rebuilds."""
 
-from __future__ import annotations
-
 import pytest
 
 from oah.core.model.dispatch.group import ALL, Group, GroupKind

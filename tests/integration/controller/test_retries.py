@@ -1,7 +1,5 @@
 """Test retry backoff with run ordering, warm agents and worker or Redis loss."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

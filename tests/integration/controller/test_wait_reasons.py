@@ -1,7 +1,5 @@
 """Test diagnosis of stalled work in services, API documents and metrics."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

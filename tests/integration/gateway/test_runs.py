@@ -1,7 +1,5 @@
 """Test the permissions and lifetime of run keys over NATS."""
 
-from __future__ import annotations
-
 import json
 import threading
 from typing import Any, cast

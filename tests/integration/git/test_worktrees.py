@@ -1,7 +1,5 @@
 """Tests for creating and safely removing session worktrees, using real git."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """Test dead-letter operations through HTTP, the SDK, the CLI and jobs."""
 
-from __future__ import annotations
-
 import base64
 import json
 from datetime import UTC, datetime, timedelta

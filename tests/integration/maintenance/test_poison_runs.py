@@ -1,7 +1,5 @@
 """Test that unreadable Redis values move to dead letters exactly once."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any

@@ -4,8 +4,6 @@ The store's statements are captured and explained with the same settings and dat
 touched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any

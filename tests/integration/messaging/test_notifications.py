@@ -1,7 +1,5 @@
 """Test mailbox notifications through the broker, with polling as a fallback."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import timedelta
 

@@ -4,8 +4,6 @@ The store's statements are captured and explained with the same settings and dat
 touched. SQLite tests check plans for scans.
 """
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from collections.abc import Iterator

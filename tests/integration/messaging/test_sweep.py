@@ -1,7 +1,5 @@
 """Test the leader's sweep of agent messages."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

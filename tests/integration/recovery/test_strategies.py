@@ -4,8 +4,6 @@ The matrix covers Redis and the embedded broker, with and without a lost broker 
 explicitly.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from itertools import product
 

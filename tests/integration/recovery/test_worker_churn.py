@@ -1,7 +1,5 @@
 """Test recovery with pruned worker records, concurrent recovery and worker churn."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Test startup, locking and idle shutdown of the private Redis server in a data directory."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Test maxmemory, script loss, restarts, demotion, timeouts and claim cost on real Redis servers."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import signal

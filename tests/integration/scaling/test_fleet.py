@@ -1,7 +1,5 @@
 """Test that scale-down removes only idle or drained workers, across leader changes."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from collections.abc import Iterator

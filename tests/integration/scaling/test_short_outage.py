@@ -1,7 +1,5 @@
 """Test that losing Redis data does not scale a pool down."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 

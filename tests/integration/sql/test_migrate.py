@@ -1,7 +1,5 @@
 """Test concurrent migration, schema consistency and rejection of newer schemas."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import warnings

@@ -1,7 +1,5 @@
 """Test PostgreSQL disconnects, uncertain commits and hangs."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

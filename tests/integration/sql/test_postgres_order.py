@@ -1,7 +1,5 @@
 """Test that contended rows are locked in a consistent order to avoid deadlocks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

@@ -4,8 +4,6 @@ Statements are prepared on empty or nearly empty, analysed tables and executed a
 ANALYZE. Cost is measured in pages touched.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta

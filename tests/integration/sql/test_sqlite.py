@@ -1,7 +1,5 @@
 """Test SQLite concurrency, query plans and error handling."""
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3

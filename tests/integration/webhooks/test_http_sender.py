@@ -1,7 +1,5 @@
 """Test address validation, deadlines and error reporting for outbound HTTP."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """Test webhook signing, retries, logging and final failure."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

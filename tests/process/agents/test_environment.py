@@ -1,7 +1,5 @@
 """Test agent environment, limits, process sessions and secret handling for every driver."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 A mock model blocks the turns until the worker is dead.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterator
 from pathlib import Path

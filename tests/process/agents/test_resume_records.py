@@ -1,7 +1,5 @@
 """Test that conversations can be resumed after an agent is killed during a tool loop."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

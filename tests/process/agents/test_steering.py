@@ -1,7 +1,5 @@
 """Test that steering text is typed once, verified and never leaks into the next run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Test viewing and typing into live terminals through real API and worker processes."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

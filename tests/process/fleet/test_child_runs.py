@@ -1,7 +1,5 @@
 """Run the child-run guide's curl example in a shell agent on a one-slot worker."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

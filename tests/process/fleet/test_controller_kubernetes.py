@@ -1,7 +1,5 @@
 """Test controller failover and scaling with Kubernetes Lease election."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Test resuming conversations on another worker for each home mode, using PostgreSQL and Valkey."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test message delivery to idle, busy and dead agents with real processes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import tempfile

@@ -3,8 +3,6 @@
 Runs lost twice become suspects. A worker holds one suspect at a time, which isolates them from then on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any

@@ -1,7 +1,5 @@
 """Test `oah exec`, steps, usage, budgets, diffs and files through real processes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Test scaling six busy and four idle local workers down to four."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import closing

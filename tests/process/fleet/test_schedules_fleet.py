@@ -3,8 +3,6 @@
 That their clocks may differ is shown in tests/contract/store/test_schedules.py: it is the database's that counts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Test the order of starts with real processes on PostgreSQL and Valkey. Each worker has one slot and its own disk."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -5,8 +5,6 @@ The remaining keys are bounded by configuration: `epoch`, `seq`, `rings` (per la
 `control:…` (per live worker), `leader` and `rq:…`.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test timeout reporting, agent progress calls and failing hooks with real processes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

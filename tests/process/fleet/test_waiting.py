@@ -1,7 +1,5 @@
 """Test that runs wait without slots until a user or rule answers the agent's question."""
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Test that webhooks are delivered and logged despite process kills."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

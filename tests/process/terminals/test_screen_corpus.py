@@ -1,7 +1,5 @@
 """Test that input resembling keys, commands, markers or dialogs arrives once as plain text."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Test the screen driver with programs that have a plain prompt or none."""
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -1,7 +1,5 @@
 """Test input delivery and turn completion with a full-screen agent that has scripted faults."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import threading

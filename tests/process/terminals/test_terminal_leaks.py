@@ -1,7 +1,5 @@
 """Test that thousands of runs leak no descriptors, processes, zombies or threads."""
 
-from __future__ import annotations
-
 import io
 import logging
 import os

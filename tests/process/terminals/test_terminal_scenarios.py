@@ -1,7 +1,5 @@
 """Test known terminal failure modes from docs/reference/failures.md."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

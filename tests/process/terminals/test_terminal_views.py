@@ -1,7 +1,5 @@
 """Test terminal streaming, snapshots and separation of user keystrokes from run input."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -3,8 +3,6 @@
 `python -m tests.support.agents.conformance` writes the matrix to docs/reference/conformance.md.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -6,8 +6,6 @@ them, or the default set with `quick`. Pinned versions come from the configured 
 or `newest`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

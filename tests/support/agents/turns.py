@@ -1,7 +1,5 @@
 """Helpers for tests that drive an agent without a worker."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Run a chaos plan, remove all faults and check the resulting state."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import time

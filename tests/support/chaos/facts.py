@@ -1,7 +1,5 @@
 """Collect state after a chaos run from SQL, the ledger, Redis, /proc, the API, the CLI and metrics."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

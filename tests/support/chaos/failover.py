@@ -1,7 +1,5 @@
 """Chaos environment on replicated stores, whose primaries change during the run."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager

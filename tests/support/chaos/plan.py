@@ -7,8 +7,6 @@ All seeds inject process faults. Odd seeds add faults of single stores, clocks a
 replicated stores and add PostgreSQL switchovers and Sentinel failovers.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Chaos environment: stores with adjustable clocks, two proxied network paths and a supervised fleet."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Simulated clients that retry with idempotency keys during faults and record the responses."""
 
-from __future__ import annotations
-
 import heapq
 import random
 import threading

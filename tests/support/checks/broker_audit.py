@@ -1,7 +1,5 @@
 """Check the broker's invariants: each session has one state, and every index agrees with it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from oah.adapters.redis import keys

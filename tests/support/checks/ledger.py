@@ -5,8 +5,6 @@ its ledger lines, not from recorded start and end times. This detects an agent t
 the deadman disabled.
 """
 
-from __future__ import annotations
-
 import json
 import threading
 from collections.abc import Iterable, Mapping

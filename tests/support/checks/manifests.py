@@ -1,7 +1,5 @@
 """Render the Helm chart and build kustomize trees for manifest tests."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Read the metrics page of a process."""
 
-from __future__ import annotations
-
 import json
 import urllib.error
 import urllib.request

@@ -1,7 +1,5 @@
 """Check every response of a test API against the schema that its route declares."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from functools import cache

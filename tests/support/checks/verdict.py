@@ -5,8 +5,6 @@ with seeded violations. `ledger.py` checks overlap and ordering. Rows are mappin
 the corresponding SQL table.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections import Counter, defaultdict

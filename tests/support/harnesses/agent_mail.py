@@ -1,7 +1,5 @@
 """Test helpers for agent messages, built on the store driver."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from itertools import count

@@ -3,8 +3,6 @@
 `Deployment` runs uvicorn on loopback. Its `store` and `broker` can simulate outages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field

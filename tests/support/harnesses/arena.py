@@ -4,8 +4,6 @@ Agents record their activity in a ledger. Checks read SQL and the ledger directl
 under test.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """Test driver with shorthand for broker operations."""
 
-from __future__ import annotations
-
 import itertools
 from datetime import timedelta
 from typing import Any

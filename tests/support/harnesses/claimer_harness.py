@@ -1,7 +1,5 @@
 """Drive a claimer with scripted stores."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An in-process gateway and a raw NATS client."""
 
-from __future__ import annotations
-
 import json
 import socket
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Simulated pool whose workers are pods in a fake cluster. Deleting a pod stops its worker, even if busy."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from datetime import timedelta

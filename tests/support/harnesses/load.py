@@ -1,7 +1,5 @@
 """Workload with runs in every state, for outage tests."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from tests.support.harnesses.scenes import RunTracker

@@ -1,7 +1,5 @@
 """Test driver with shorthand for mailbox operations and simulated time."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from itertools import count
 from typing import Any

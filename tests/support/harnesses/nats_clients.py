@@ -1,7 +1,5 @@
 """Run the same gateway scenario with nats-py and nats.js. Each prints a JSON report."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

@@ -3,8 +3,6 @@
 Each case is a context manager that keeps one kind of load going. It yields once the load has taken effect.
 """
 
-from __future__ import annotations
-
 import itertools
 import resource
 import socket

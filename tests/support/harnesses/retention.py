@@ -1,7 +1,5 @@
 """Age stored data and prune it."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

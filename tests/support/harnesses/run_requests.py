@@ -1,7 +1,5 @@
 """Create sessions and runs over HTTP."""
 
-from __future__ import annotations
-
 
 def new_session(http, **fields):
     answer = http.post("/v1/sessions", json={"agent": "shell", **fields})

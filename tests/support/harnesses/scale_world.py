@@ -3,8 +3,6 @@
 Decisions and commands use a real store. Workers stopped while busy are recorded in `interrupted`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta

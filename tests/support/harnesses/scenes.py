@@ -4,8 +4,6 @@
 store. `OutageHarness.act` wraps a test, checks its runs and removes its faults.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -3,8 +3,6 @@
 The checks use plain SQL and are independent of the code under test.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence

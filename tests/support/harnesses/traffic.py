@@ -1,7 +1,5 @@
 """Keep a fleet busy during a change, then verify that every run executed exactly once and in order."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

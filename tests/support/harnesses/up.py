@@ -1,7 +1,5 @@
 """Run `oah up` as a process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A viewer of a terminal with an emulator of its own."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Create simulated deployments on embedded and real stores."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack, closing
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Copy a busy worker's disk to a new host, as a machine image does, and start a worker there."""
 
-from __future__ import annotations
-
 import subprocess
 
 from tests.support.hosts.deployment import Deployment

@@ -1,7 +1,5 @@
 """PostgreSQL, Valkey, S3, an API, two controllers and three workers, each on a host of its own."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Run one seed or one soak inside the namespaces that `__main__` has created."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

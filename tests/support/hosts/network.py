@@ -1,7 +1,5 @@
 """Hosts around a router, which is this process's network namespace and drops packets without telling either end."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import random

@@ -1,7 +1,5 @@
 """Generate the faults of a seed. They follow one another, so that each has a promised time for progress."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Keep a steady load with short retention and a fault every few minutes, and require that no resource grows."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Iterator, Mapping, Sequence

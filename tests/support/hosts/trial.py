@@ -1,7 +1,5 @@
 """Inject faults in turn, require progress during each, and then check the ledger."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """Shell runs that keep a ledger, from which order, overlap and files are checked without trusting OAH."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

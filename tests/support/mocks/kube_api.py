@@ -4,8 +4,6 @@ Controllers run when `reconcile` is called and see pods as of the last `tell`, w
 the worst pod wherever Kubernetes would choose arbitrarily.
 """
 
-from __future__ import annotations
-
 import copy
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Loopback webhook receiver that records requests and sends scripted responses."""
 
-from __future__ import annotations
-
 import ssl
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Helpers for test doubles that replace or wrap the repositories of a store."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, get_type_hints
 

@@ -4,8 +4,6 @@ pytest-xdist distributes files in collection order. Slow files start first, and 
 with CPU-bound ones. The option `--record-durations` updates the durations of the files that ran.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import os

@@ -1,7 +1,5 @@
 """Fork server that starts test fleets quickly, one per pytest process."""
 
-from __future__ import annotations
-
 import os
 import sys
 from functools import cache

@@ -1,7 +1,5 @@
 """Build sessions and commits for the tests of homes and worktrees."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Bulk-insert quarantined runs for requeue tests."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

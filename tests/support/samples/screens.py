@@ -1,7 +1,5 @@
 """Synthetic terminal screens for testing screen rules."""
 
-from __future__ import annotations
-
 import re
 from typing import cast
 

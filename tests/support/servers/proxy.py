@@ -4,8 +4,6 @@
 so the connection is either cut or stays silent until the client times out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

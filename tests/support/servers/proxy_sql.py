@@ -1,7 +1,5 @@
 """PostgreSQL proxy that cuts or stalls a connection at COMMIT."""
 
-from __future__ import annotations
-
 import socket
 import tempfile
 import threading

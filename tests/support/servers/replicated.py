@@ -1,7 +1,5 @@
 """Real replicated stores on this machine: a PostgreSQL pair, PgBouncer, a Sentinel group and a Redis cluster."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

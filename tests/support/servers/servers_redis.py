@@ -1,7 +1,5 @@
 """Start the three Redis backends: fakeredis, Valkey and Debian's Redis 7.0."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -4,8 +4,6 @@ Under root, PostgreSQL runs as a separate user. Its directory is directly under 
 this user can reach it and the socket path is short.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """Valkey, PostgreSQL and Python processes with adjustable wall clocks, using libfaketime."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

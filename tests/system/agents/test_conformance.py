@@ -4,8 +4,6 @@ tests/support/agents/conformance.py lists the cells. The cells of one agent shar
 expensive.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

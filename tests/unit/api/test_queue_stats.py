@@ -1,7 +1,5 @@
 """Tests for dispatch status queries during a broker outage."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace

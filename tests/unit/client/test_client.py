@@ -96,7 +96,7 @@ def test_async_client_has_every_method():
         if not name.startswith("_") and name not in ("attach", "acting_for"):
             twin = getattr(AsyncClient, name)
             assert twin.__wrapped__ is method
-            assert inspect.isasyncgenfunction(twin) == ("Iterator" in method.__annotations__["return"]), name
+            assert inspect.isasyncgenfunction(twin) == ("Iterator" in str(method.__annotations__["return"])), name
 
 
 def test_client_methods_never_block_the_event_loop_with_sleep():

@@ -1,7 +1,5 @@
 """Tests for `Client.wait_drained`."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for gateway keepalives, timeouts and adaptive connection polling."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from itertools import cycle, pairwise

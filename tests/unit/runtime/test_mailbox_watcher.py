@@ -1,7 +1,5 @@
 """Tests for mailbox polling and change notifications."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta

@@ -10,7 +10,7 @@ from tests.support.source import PACKAGE, python
 
 
 def test_no_callback_has_a_default():
-    callbacks = [each for each in fields(WorkerContext) if "Callable" in each.type]
+    callbacks = [each for each in fields(WorkerContext) if "Callable" in str(each.type)]
     assert callbacks
     assert [each.name for each in callbacks if (each.default, each.default_factory) != (MISSING, MISSING)] == []
 

@@ -1,7 +1,5 @@
 """Tests for worker liveness, which depends on loop progress and not on external services."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from datetime import timedelta

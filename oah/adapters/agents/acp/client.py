@@ -4,8 +4,6 @@ Each client has a private event loop that runs only inside `poll`, in the callin
 therefore needs no thread, and a program that writes faster than the worker reads is blocked by its pipe.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Sequence

@@ -1,7 +1,5 @@
 """Track the open requests in both directions, which is the same for each protocol."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from abc import ABC, abstractmethod

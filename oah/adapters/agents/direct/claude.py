@@ -1,7 +1,5 @@
 """Drive `claude -p` with stream-json on its input and output."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Sequence
 

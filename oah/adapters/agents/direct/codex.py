@@ -1,7 +1,5 @@
 """Drive `codex app-server`, whose JSON-RPC protocol has threads, turns and items."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import oah

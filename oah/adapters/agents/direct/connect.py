@@ -1,7 +1,5 @@
 """Create the client for a profile's protocol."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Exchange lines of JSON with a program, without a thread or an event loop."""
 
-from __future__ import annotations
-
 import json
 import select
 import threading

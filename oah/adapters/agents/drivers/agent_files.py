@@ -1,7 +1,5 @@
 """Create the files that an agent needs at startup."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Make a run's attachments available to its agent."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from dataclasses import dataclass

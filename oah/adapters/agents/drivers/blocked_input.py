@@ -1,7 +1,5 @@
 """Handle a script that blocks on its terminal: tell the user, and send end-of-file if no input arrives."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 from datetime import timedelta

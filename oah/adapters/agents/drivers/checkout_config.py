@@ -1,7 +1,5 @@
 """Keep a program from loading the configuration in its checkout. No file of the checkout is changed."""
 
-from __future__ import annotations
-
 from pathlib import PurePath
 
 from oah.adapters.agents.host.sandbox import file_server, session_roots

@@ -1,7 +1,5 @@
 """Driver that starts one process per run. The exit status is the outcome and the output is the result."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

@@ -4,8 +4,6 @@ The process still has a terminal, so the PTY host owns its tree and its stderr i
 where line wrapping and warnings cannot corrupt the reply.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from datetime import timedelta

@@ -7,8 +7,6 @@ The system prompt stays as it is, so the provider's prompt cache remains valid. 
 instructions, and its run gets a warning.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from contextlib import suppress

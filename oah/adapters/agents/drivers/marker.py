@@ -1,7 +1,5 @@
 """Driver for a long-lived interpreter that runs each input from a file and prints a marker when the turn ends."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Collect a turn's output as its result, as progress events and, if it is too large for the run's row, as a blob."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

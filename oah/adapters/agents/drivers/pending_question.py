@@ -4,8 +4,6 @@ Dialogs are compared by structure instead of exact text, so a countdown does not
 `oah/core/dialogue/screens/dialog_identity.py`.
 """
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Keep a path in a prompt from making the program read a file outside its permission checks."""
 
-from __future__ import annotations
-
 from collections import deque
 from functools import cache
 from pathlib import PurePath

@@ -1,7 +1,5 @@
 """Add a session's provider to its program's launch."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Read a reply from the program's own transcript when the screen shows only part of it."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

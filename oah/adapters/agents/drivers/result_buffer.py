@@ -1,7 +1,5 @@
 """Hold a turn's result in bounded memory, and store it as a blob if it is too large for the run's row."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ a crash.
 Two screen sessions that share a transcript directory cannot be told apart if they send the same first prompt at once.
 """
 
-from __future__ import annotations
-
 import os
 import uuid
 from collections.abc import Callable, Mapping

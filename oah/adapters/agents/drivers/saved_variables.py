@@ -4,8 +4,6 @@ A program may save its variables for its shell, and delete that file only on a c
 link into the process's scratch directory. No snapshot contains that, and no later process can read it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from oah.adapters.agents.session_files import SessionFiles, remove_tree

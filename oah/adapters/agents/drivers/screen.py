@@ -5,8 +5,6 @@ I/O, so writes cannot interleave. The idle pump takes over between turns and whi
 decisions are pure functions in `oah.core.dialogue`.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

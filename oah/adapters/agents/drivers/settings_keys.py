@@ -1,7 +1,5 @@
 """Stop an agent program from sending an API key from its own settings when its session uses OAH's proxy."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from fnmatch import fnmatchcase

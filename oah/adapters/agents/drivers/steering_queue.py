@@ -4,8 +4,6 @@ The slot thread owns the terminal during a turn, so other threads enqueue their 
 thread types each message once and searches later output for its echo.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 import time

@@ -3,8 +3,6 @@
 The record is a file in the session's home, so that it outlasts the process. The session's next turn reports it.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable

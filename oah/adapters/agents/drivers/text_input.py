@@ -1,7 +1,5 @@
 """Send text to a full-screen program: write it once, submit it when it appears, and confirm that it was accepted."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import replace

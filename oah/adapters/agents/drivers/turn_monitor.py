@@ -1,7 +1,5 @@
 """Monitor a turn for cancellation, timeouts and process exit, and escalate signals to stop the agent."""
 
-from __future__ import annotations
-
 import logging
 import signal
 import time

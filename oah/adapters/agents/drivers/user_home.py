@@ -4,8 +4,6 @@ Nothing here writes to the real home. The program's directory gets links to the 
 A file that must not enter a snapshot or a fork is lent: it is in the process's scratch directory, behind a link.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping

@@ -9,8 +9,6 @@ Timestamps are CLOCK_BOOTTIME seconds. There are two rules:
   can do no harm, so its deadline waits for that mark, which extends it if no other worker has taken the session.
 """
 
-from __future__ import annotations
-
 TICK = 0.25
 """Maximum sleep between checks, in seconds."""
 FROZEN_MARGINS = 3

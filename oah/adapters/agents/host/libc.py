@@ -1,7 +1,5 @@
 """System calls that the standard library does not offer in every supported Python version."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 

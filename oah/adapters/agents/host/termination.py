@@ -4,8 +4,6 @@ The root process goes last. Its exit hangs up the terminal and kills the tree, w
 cleanup. It is stopped meanwhile, because a shell would otherwise start its script's next command.
 """
 
-from __future__ import annotations
-
 from oah.adapters.agents.host import tree
 from oah.adapters.agents.host.lean import signal
 

@@ -9,8 +9,6 @@ One scan of /proc serves all trees in a round. A tree is empty after two consecu
 nor a new zombie. A process that changes its PID faster than /proc can be listed may still evade detection.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 

@@ -5,8 +5,6 @@ worker that has used some CPU. It is frozen if it then uses a whole lease of CPU
 is stopped or suspended uses none.
 """
 
-from __future__ import annotations
-
 PROBE, DUMP, KILL = "probe", "dump", "kill"
 DUMP_SIGNAL = 40
 """The real-time signal on which a worker writes the stacks of its threads."""

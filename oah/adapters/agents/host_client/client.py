@@ -4,8 +4,6 @@ The worker is a child subreaper and knows each agent's PID, start time and tag, 
 host. It reaps orphans only by PID, because waiting for any child would consume the exit status of its other children.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -1,7 +1,5 @@
 """Launch a PTY host process, exchange messages with it and detect its exit."""
 
-from __future__ import annotations
-
 import array
 import contextlib
 import faulthandler

@@ -1,7 +1,5 @@
 """Protect a process's secrets from other processes of the same user."""
 
-from __future__ import annotations
-
 from oah.adapters.agents.host import libc
 
 

@@ -1,7 +1,5 @@
 """Point Java's build tools at the session's home. They ignore `HOME`, and use the home in the user database."""
 
-from __future__ import annotations
-
 import functools
 import os
 import pwd

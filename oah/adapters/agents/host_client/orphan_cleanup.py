@@ -6,8 +6,6 @@ processes, and PIDs find those that could not be tagged. A file from the current
 find none of its processes alive.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

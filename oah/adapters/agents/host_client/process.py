@@ -1,7 +1,5 @@
 """Worker-side handle for a spawned agent process."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 

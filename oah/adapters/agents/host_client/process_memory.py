@@ -1,7 +1,5 @@
 """Read a process's anonymous and shared memory from /proc. File pages do not count: the kernel can drop them."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A container rarely may create cgroups, and rlimits apply per process or per user
 session can exceed its limit between two samples.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

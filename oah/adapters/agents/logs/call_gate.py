@@ -4,8 +4,6 @@ The tool hook writes the call to a *ticket*, which is a scratch file, and waits.
 waits for the database, and renames the ticket. The hook then lets the call start.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from oah.adapters.agents.logs.files import MAX_READ_BYTES

@@ -4,8 +4,6 @@ The checkpoint is a file in the session's home, so it moves between workers with
 it, but only files that the profile names and the agent owns are ever truncated.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

@@ -1,7 +1,5 @@
 """Read turn records from a program that logs to SQLite."""
 
-from __future__ import annotations
-
 import logging
 import time
 

@@ -1,7 +1,5 @@
 """Compile the JMESPath expressions in a profile's `[signals]` table."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import jmespath

@@ -1,7 +1,5 @@
 """Locate an agent's log files and read the records appended to them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from typing import Any

@@ -4,8 +4,6 @@ Drivers follow logs instead of installing hooks. Logs need no change to the prog
 token counts and, in some programs, errors.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Find the transcript that receives a turn's prompt, and follow it."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 

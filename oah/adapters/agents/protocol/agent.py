@@ -1,7 +1,5 @@
 """Manage the process of an agent that speaks ACP or its own protocol, and convert its turns to results."""
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Identify the tool call that a permission request is about, so that another process can recognize the same call."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import PurePath

@@ -1,7 +1,5 @@
 """Initialize a connection, then resume the session's conversation or start a new one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from oah.adapters.agents.protocol.interface import PROTOCOL_VERSION, Call, Client

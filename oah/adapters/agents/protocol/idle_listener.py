@@ -1,7 +1,5 @@
 """Read a program's messages between its turns, when no slot thread does."""
 
-from __future__ import annotations
-
 import os
 import select
 import threading

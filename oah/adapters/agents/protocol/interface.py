@@ -3,8 +3,6 @@
 It follows the Agent Client Protocol (ACP). A client for another protocol translates to and from ACP's messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath

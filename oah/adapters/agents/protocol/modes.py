@@ -3,8 +3,6 @@
 The state is kept in the session's home, so that it moves between workers with the conversation.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The PTY host therefore starts, limits and kills such a program like any other agent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -4,8 +4,6 @@ An idle program still needs its output consumed, its terminal queries answered a
 One thread does this for all agents of a worker and sleeps while there is no output.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import OrderedDict

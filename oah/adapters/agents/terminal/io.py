@@ -7,8 +7,6 @@ Writes are non-blocking, chunked and subject to a deadline. Descriptors are read
 terminal's lock, so a reused descriptor number is never accessed by mistake.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

@@ -4,8 +4,6 @@ Viewing does not slow the agent, because recent output is always buffered and fu
 screen. For line-oriented programs, the screen is rendered on demand from the buffer.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from contextlib import suppress

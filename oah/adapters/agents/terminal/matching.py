@@ -4,8 +4,6 @@ Patterns are RE2 objects passed to `expect_list`, because a backtracking regex c
 thread. pexpect measures timeouts with the wall clock, so waits are split into short slices under a monotonic deadline.
 """
 
-from __future__ import annotations
-
 import codecs
 import io
 import time

@@ -6,8 +6,6 @@ memory and are written at the end, after a marker event that gives the number of
 character boundaries.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 import logging

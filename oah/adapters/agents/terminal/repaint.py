@@ -1,7 +1,5 @@
 """Serialise the main and alternate screens as escape sequences, including colours, margins, modes and the cursor."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ One thread at a time reads and types: the slot thread during a turn, and the idl
 query therefore never lands in the middle of input text.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Check terminal output for all secrets with one regular expression, so that output without any skips masking."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import re2

@@ -5,8 +5,6 @@ only its last frame. Replay is CPU-bound, so only the end of a long recording is
 reports the omission.
 """
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Follow a repository on Gitea or Forgejo."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable, Iterator, Sequence

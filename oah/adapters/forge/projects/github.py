@@ -1,7 +1,5 @@
 """Follow a repository on GitHub."""
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -7,8 +7,6 @@ Each event starts a new workflow run, and each workflow can have a job of the sa
 the latest job of each workflow, event and name.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The parts of the API that Gitea and Forgejo have copied from GitHub."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace

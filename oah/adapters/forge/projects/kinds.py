@@ -1,7 +1,5 @@
 """Choose the adapter for a kind of forge."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Literal, assert_never
 

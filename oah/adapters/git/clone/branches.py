@@ -1,7 +1,5 @@
 """Compare a session's branch with the server's branches."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Collection, Mapping

@@ -1,7 +1,5 @@
 """Read the state of a clone's files."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Sequence

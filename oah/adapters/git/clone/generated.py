@@ -1,7 +1,5 @@
 """Keep the files that a setup, a check or a hook creates out of diffs and commits. `stage.sh` reads the record."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

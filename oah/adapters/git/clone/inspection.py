@@ -1,7 +1,5 @@
 """The result of staging a clone's files. Staging visits every file, so the phases after a turn share one result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Build the parts of a clone."""
 
-from __future__ import annotations
-
 from oah.adapters.git.clone.files import GitFiles
 from oah.adapters.git.clone.generated import GitGeneratedFiles
 from oah.adapters.git.clone.history import GitHistory

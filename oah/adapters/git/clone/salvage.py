@@ -4,8 +4,6 @@ The session's own commits are intact, but their ancestors and the unchanged part
 such commit is copied. The copy builds on a commit of the server, which also stands in for the missing files.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Prepare a clone for a turn, and read and record the effects of its setup."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Run git in a session's clone, without credentials."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ The agent and OAH commit without the key. Before a push, each new commit is read
 stored again. Only parents and signatures change, so the result of the repository's check command still holds.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import tempfile

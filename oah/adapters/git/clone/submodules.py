@@ -1,7 +1,5 @@
 """Store and check out the submodules that the worker's git has downloaded for a clone."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import IO, NamedTuple

@@ -1,7 +1,5 @@
 """Collect what an agent needs to describe its change."""
 
-from __future__ import annotations
-
 from oah.core.parsing.text import remove_controls
 from oah.core.policy.repositories.change_texts import ChangeSummary
 

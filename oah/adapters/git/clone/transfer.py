@@ -1,7 +1,5 @@
 """Move objects and refs in and out of a clone, for the worker's git that talks to the server."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Mapping
 from typing import IO

@@ -1,7 +1,5 @@
 """Keep the records of a run's turns beside the files that they describe."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 

@@ -7,8 +7,6 @@ a blob that names a session's trees. It is written last, so an interrupted save 
 A snapshot that builds on a base has format 2. Releases up to 0.4.0 refuse it, and do not fall back to an older one.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

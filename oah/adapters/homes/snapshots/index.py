@@ -5,8 +5,6 @@ one signature for the whole part, so the next save copies an unchanged part with
 the headers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import marshal

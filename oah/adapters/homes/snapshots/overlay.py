@@ -5,8 +5,6 @@ that neither session has a running process. Symbolic links are never followed, b
 anywhere.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

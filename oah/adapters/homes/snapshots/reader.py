@@ -1,7 +1,5 @@
 """Restore a tree into an empty private directory. Each pack is downloaded once, and each chunk is verified."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections import defaultdict, deque

@@ -1,7 +1,5 @@
 """Remember the last snapshot of recently saved sessions, so that their next save need not download it."""
 
-from __future__ import annotations
-
 import threading
 
 from oah.adapters.homes.snapshots.format import Snapshot

@@ -1,7 +1,5 @@
 """Remove a directory without losing the files that no snapshot contains."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

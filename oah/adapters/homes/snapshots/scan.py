@@ -1,7 +1,5 @@
 """Walk and read a directory that an agent may be changing. Descriptors ensure that no link is ever followed."""
 
-from __future__ import annotations
-
 import errno
 import fnmatch
 import functools

@@ -3,8 +3,6 @@
 `oah.core.policy.storage.shared_bases` explains the protocol.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import secrets

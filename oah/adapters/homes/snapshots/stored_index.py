@@ -4,8 +4,6 @@ No process of the session may have run in the directory yet. A save uses the ind
 tree's packs, so an index never makes a snapshot depend on a base that it has not pinned.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -4,8 +4,6 @@ Agents can edit their clones, so a chunk is identified only by its hash. Each su
 chunk. No later save refers to such a pack, because no tree names it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

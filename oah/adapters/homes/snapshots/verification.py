@@ -1,7 +1,5 @@
 """Find the damaged blobs of snapshots and bases, by comparing every chunk that a manifest names with its hash."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Translate file system errors into API errors."""
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -1,7 +1,5 @@
 """Read how the workers fare with the work that a breaker may keep one of them from."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

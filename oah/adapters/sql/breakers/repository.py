@@ -1,7 +1,5 @@
 """Open, advance and close circuit breakers."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from dataclasses import replace

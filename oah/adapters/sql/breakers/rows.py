@@ -1,7 +1,5 @@
 """Read and write the rows of circuit breakers."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import asdict
 from datetime import datetime

@@ -8,8 +8,6 @@ PostgreSQL may plan a statement while its tables are empty, and keep that plan. 
 table by the leading columns of one index, and use subqueries instead of joins. See `postgres/execution.py`.
 """
 
-from __future__ import annotations
-
 import json
 from collections import namedtuple
 from collections.abc import Callable, Iterable, Mapping, Sequence

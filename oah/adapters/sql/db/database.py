@@ -5,8 +5,6 @@ Each opens one transaction, which commits when the block ends and rolls back if 
 translated to OAH errors. A connection failure during COMMIT raises `InDoubt`.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager

@@ -4,8 +4,6 @@ Descriptive JSON, such as labels, metadata and tags, is read as empty. Timestamp
 and a pause or cap of an unknown kind is ignored.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -3,8 +3,6 @@
 See `oah.core.model.stored` for the rule. A test classifies every other JSON column.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Translate database exceptions into OAH errors, classified by how the caller should respond."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Record transaction durations and error counts for any database dialect."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager

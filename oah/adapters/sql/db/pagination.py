@@ -1,7 +1,5 @@
 """Keyset pagination by timestamp and ID, newest first."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The column lists define the order that queries must return.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta

@@ -3,8 +3,6 @@
 The process that commits a decision is the only one that logs it. A line never has a run's input or output.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ PostgreSQL rejects NUL characters, and lone surrogates cannot be encoded. Text i
 that one bad item cannot fail the others.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

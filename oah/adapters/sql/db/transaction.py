@@ -5,8 +5,6 @@ operations that most session changes need. `Transaction` also has a connection f
 sends each statement at once. Work that every turn of an agent causes belongs in a `HotTransaction`.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Count the usage that a transaction has committed, so that the metrics agree with the stored totals."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from oah.core.model.providers.usage import Usage

@@ -1,7 +1,5 @@
 """Keep each lead's children by name, and pass a lead's file requests to its worker."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from datetime import timedelta

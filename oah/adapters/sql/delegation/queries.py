@@ -1,7 +1,5 @@
 """Read the states and the unreported results of a lead's children."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ A run can end in many ways, so its end sends nothing. Instead, a lead's wait tur
 letter into a notice. Delivered messages are acknowledged when their attempt ends, and repeated if it is lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Store worker commands durably. The broker's control list only prompts a worker to poll this table."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

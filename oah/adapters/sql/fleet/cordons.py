@@ -1,7 +1,5 @@
 """Store cordons that persist across worker restarts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any

@@ -3,8 +3,6 @@
 Each is one row, updated by compare-and-set in the same transaction as its worker commands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import fields
 from datetime import UTC, datetime, timedelta

@@ -4,8 +4,6 @@ An entry names only its subject, and outlives it. When retention deletes a run o
 the name of the conversation: the session's ID, or a digest of its key.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ The response and the refusal of a requeue use the same condition, so that a call
 requeue then overturns. A quarantine is not final until the run's deadline, or else for `QUARANTINE_PATIENCE`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from sqlalchemy import Connection, and_, case, exists, func, or_, select

@@ -1,7 +1,5 @@
 """Store the items that dry runs have listed. Each new dry run deletes the expired ones."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from sqlalchemy import Connection, delete, insert, select

@@ -3,8 +3,6 @@
 A job is claimed by compare-and-set, and its holder records progress in the same transaction as the work.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta

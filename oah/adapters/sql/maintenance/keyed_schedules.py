@@ -1,7 +1,5 @@
 """Find the schedules that an erasure of a session key must delete."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

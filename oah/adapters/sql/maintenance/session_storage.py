@@ -1,7 +1,5 @@
 """Find the sessions that take up storage, and close idle ones."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta

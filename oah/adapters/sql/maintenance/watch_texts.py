@@ -1,7 +1,5 @@
 """Remove an erased session's texts from a watch's records of issues and pull requests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

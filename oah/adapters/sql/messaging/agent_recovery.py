@@ -4,8 +4,6 @@ The sweep handles messages whose run has ended, failed wakes and missing wakes. 
 and rechecked under their locks, so concurrent leaders have the same effect as one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta

@@ -4,8 +4,6 @@ The dead letter contains the full message. A redrive keeps the message ID and, i
 number, so only the group that failed receives it again.
 """
 
-from __future__ import annotations
-
 import base64
 import secrets
 from collections.abc import Sequence

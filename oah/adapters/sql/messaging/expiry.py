@@ -5,8 +5,6 @@ sweep assigns its sequence number, and the sweep reports expired leases to waiti
 by index without locks, then locks sessions before mailboxes, each in ID order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta

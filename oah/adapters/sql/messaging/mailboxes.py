@@ -4,8 +4,6 @@ Creation is idempotent per address and replaces an expired mailbox. Deletion tak
 removes the rows later.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ A late acknowledgement of an old message could otherwise delete a new one with t
 can return, so only they are remembered.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from sqlalchemy import Connection, select, update

@@ -7,8 +7,6 @@ The counter is locked last, after the mailboxes, and a transaction that holds it
 serializes creates within a workspace, so each sees all earlier commits.
 """
 
-from __future__ import annotations
-
 from sqlalchemy import Connection, delete, select, text, update
 
 from oah.adapters.sql.columns import in_values

@@ -4,8 +4,6 @@ Reads scan the index of live messages from the highest priority down, so their c
 byte limit is applied before payloads are fetched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple

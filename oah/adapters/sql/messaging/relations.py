@@ -4,8 +4,6 @@ A covered message has its run in `sender.covered_by`. Once that run is cancelled
 is *held*: it causes no wake, and waits for the session's next run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Move a session's waiting messages to the session that a rewind has created."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Lock a mailbox's row before changing the mailbox, its messages or its leases. Th
 by ID, then the workspace's mailbox counter (see `quota.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any

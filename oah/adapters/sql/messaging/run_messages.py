@@ -4,8 +4,6 @@ A delay and a TTL belong to the run. A delayed message gets its sequence number 
 due time of its own.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

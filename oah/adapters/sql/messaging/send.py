@@ -6,8 +6,6 @@ failure events. Sequence numbers are assigned under the mailbox's lock, so they 
 A batch without messages to agents needs only constant statements. For one mailbox, it takes two round trips.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace

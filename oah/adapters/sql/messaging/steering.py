@@ -4,8 +4,6 @@ The *reader* of a text is the attempt that was last given it. An unread text is 
 unfinished. No write is therefore needed to mark it as not delivered, however that run ends.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any

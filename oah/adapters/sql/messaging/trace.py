@@ -1,7 +1,5 @@
 """Collect the delivery history of a message for diagnostics."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Count the wakes that cause each other without a prompt in between."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from datetime import datetime
 

@@ -5,8 +5,6 @@ poll for messages at least once more. It is cleared in the transaction in which 
 message creates a new wake.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Alembic environment that runs all migrations in one transaction on the supplied connection."""
 
-from __future__ import annotations
-
 from alembic import context
 
 from oah.adapters.sql.migrate import VERSION_TABLE

@@ -5,8 +5,6 @@ requeued or deleted before it was counted. One transaction moves it, and one sta
 therefore seen exactly once, without a lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Query statistics for metrics, health checks and `oah doctor`, and repair queued-run counters."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime, timedelta

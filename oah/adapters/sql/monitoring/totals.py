@@ -4,8 +4,6 @@ The leader follows the index on `runs.ended_at` with a stored cursor, so startin
 the totals. The cursor moves by compare-and-set, in the transaction that adds to them.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from datetime import UTC, date, datetime, timedelta

@@ -1,7 +1,5 @@
 """Count recent failures, sleeping and rate-limited runs, and database connections."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from datetime import datetime, timedelta
 

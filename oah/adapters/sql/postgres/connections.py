@@ -8,8 +8,6 @@ Behind a pooler such as PgBouncer, consecutive transactions may run in different
 sent with every BEGIN and statements are not prepared.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import time

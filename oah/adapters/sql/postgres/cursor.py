@@ -1,7 +1,5 @@
 """Cursors for the hot-path statements. They differ in when they send a statement."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Protocol

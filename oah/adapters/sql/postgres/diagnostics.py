@@ -1,7 +1,5 @@
 """Read the PostgreSQL server facts that `oah doctor` evaluates."""
 
-from __future__ import annotations
-
 from sqlalchemy import Connection, text
 
 SETTINGS = ("server_version", "server_encoding", "fsync", "synchronous_commit", "max_connections", "statement_timeout")

@@ -4,8 +4,6 @@ A concurrent build cannot run in a transaction. Behind a pooler, it therefore ge
 the search path. Every name is resolved in a transaction first, and the build uses only qualified names.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing
 from typing import Any

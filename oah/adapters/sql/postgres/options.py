@@ -3,8 +3,6 @@
 Connection poolers refuse or ignore `options`, so these settings are sent as statements instead.
 """
 
-from __future__ import annotations
-
 import re
 
 from oah.errors import InvalidRequest

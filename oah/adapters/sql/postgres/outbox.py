@@ -3,8 +3,6 @@
 Each batch takes one statement, which stops after one index probe if no webhook is active.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oah.adapters.sql.postgres.cursor import BatchCursor

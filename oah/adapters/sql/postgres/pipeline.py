@@ -5,8 +5,6 @@ statements, that costs more than the server needs to execute them. Here paramete
 their types, and each statement's row loaders are chosen once per connection.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@
 statistics. The type stays the same, so no row is rewritten, and an empty table's indexes take no time to build.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import closing

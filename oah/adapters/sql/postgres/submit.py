@@ -1,7 +1,5 @@
 """PostgreSQL submit statements: lock sessions, reserve idempotency keys, then write the batch in one statement."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Parse a PostgreSQL URL, and read the password file that it names."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Read owner rows, which record the worker that owns each session and its last liveness mark."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Any

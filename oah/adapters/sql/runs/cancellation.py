@@ -4,8 +4,6 @@ Sessions must be locked in ID order, so the sessions of the whole tree are read 
 is submitted to another session in between, the transaction is rolled back and repeated with that session too.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import replace

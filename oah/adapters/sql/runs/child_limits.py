@@ -1,7 +1,5 @@
 """Check the parent's fence and the run tree limits for child runs in a submit batch."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 

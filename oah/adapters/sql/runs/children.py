@@ -1,7 +1,5 @@
 """Create child sessions, and find the runs that have unfinished children."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from sqlalchemy import (

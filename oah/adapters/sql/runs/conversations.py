@@ -3,8 +3,6 @@
 A *conversation* consists of all sessions that have had one key in a workspace. Each rewind adds one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from sqlalchemy import Connection, Select, select

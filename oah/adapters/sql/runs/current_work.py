@@ -4,8 +4,6 @@ A run is *current* from its first attempt until it ends. That includes the time 
 the earlier one. A manually requeued run is new work until it starts again.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from sqlalchemy import ColumnElement, bindparam, func, literal_column, select, text, union_all

@@ -1,7 +1,5 @@
 """Warn a requeued run whose settings a release before 0.10.0 has replaced, using the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from sqlalchemy import select, update

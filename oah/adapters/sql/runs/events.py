@@ -3,8 +3,6 @@
 Each event is written under the session's lock by the transaction that causes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from sqlalchemy import bindparam, select

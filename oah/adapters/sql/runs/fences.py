@@ -3,8 +3,6 @@
 A *fence* holds an attempt number and a claim token. It matches only while the run is active with those values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 

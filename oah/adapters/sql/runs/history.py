@@ -1,7 +1,5 @@
 """Read finished runs with their attempts and steps."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """End the part of a session's current work that no worker has, when a new run interrupts it."""
 
-from __future__ import annotations
-
 from sqlalchemy import literal_column, update
 
 from oah.adapters.sql.db.transaction import NewEvent, Transaction

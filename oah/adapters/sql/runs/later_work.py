@@ -1,7 +1,5 @@
 """Move a conversation's later work to the session that a rewind has created: queued runs, schedules and uploads."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any

@@ -4,8 +4,6 @@ A sleeping run has no worker, so any worker of its lane calls the hooks later. T
 Its rows name a lane in place of a worker, so earlier releases ignore them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any

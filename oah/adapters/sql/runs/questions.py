@@ -4,8 +4,6 @@ A question is a wait step with `data.question`, an idempotency key in `data.key`
 A worker that is about to release the run sets `data.withdrawn`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any

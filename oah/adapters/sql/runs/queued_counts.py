@@ -4,8 +4,6 @@ That sum can be slow. While any client holds an old snapshot, PostgreSQL keeps e
 has to read them all.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

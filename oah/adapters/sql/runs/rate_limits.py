@@ -1,7 +1,5 @@
 """Apply workspace rate limits to each run in a submit batch, under row locks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from oah.adapters.sql.db.statements import Statements, SubmitSession

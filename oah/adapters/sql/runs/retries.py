@@ -5,8 +5,6 @@ left, if the run has a stop request other than a per-attempt timeout, or if it w
 deadline by the database clock. The attempt's outcome then becomes the run's final outcome.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Record changes of a session's state and access in the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ A *session key* is a caller's own name for a session. It is free once that sessi
 session needs no write here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

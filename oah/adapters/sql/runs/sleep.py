@@ -11,8 +11,6 @@ Answers, cancel requests and timeouts are stored as for any waiting run. The lea
 ends the run.
 """
 
-from __future__ import annotations
-
 from sqlalchemy import Select, delete, exists, or_, select, text, update
 
 from oah.adapters.sql.columns import age_us, now

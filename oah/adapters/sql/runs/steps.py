@@ -1,7 +1,5 @@
 """Store a run's steps and waits, under the fence of its attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Record write access to session terminals as session events and audit entries."""
 
-from __future__ import annotations
-
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.db.transaction import Repository
 from oah.core.model.ids import RunId, SessionId, WorkspaceId

@@ -4,8 +4,6 @@ Candidates are found through partial indexes in bounded batches, using the datab
 session's lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

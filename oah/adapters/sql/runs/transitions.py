@@ -4,8 +4,6 @@ Every status change is made here, except for the start and settle statements tha
 caller locks the sessions, reads the runs under those locks and decides which change applies.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field

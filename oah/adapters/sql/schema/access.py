@@ -1,7 +1,5 @@
 """Define the tables of workspace secrets and pool reservations."""
 
-from __future__ import annotations
-
 from sqlalchemy import Column, ForeignKey, LargeBinary, Table, Text
 
 from oah.adapters.sql.columns import Timestamp

@@ -1,7 +1,5 @@
 """Define the tables for blobs in the database, and for the last activity of sessions."""
 
-from __future__ import annotations
-
 from sqlalchemy import BigInteger, Column, ForeignKey, Index, Integer, LargeBinary, Table, Text
 
 from oah.adapters.sql.columns import Timestamp

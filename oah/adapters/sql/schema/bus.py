@@ -1,7 +1,5 @@
 """Define the event bus tables of OAH's own database."""
 
-from __future__ import annotations
-
 from sqlalchemy import BigInteger, Column, ForeignKey, Index, Table, Text
 
 from oah.adapters.sql.schema.bus_messages import define_bus_tables

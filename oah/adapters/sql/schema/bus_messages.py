@@ -4,8 +4,6 @@ Only standard SQLAlchemy types are used, so that Alembic can generate an applica
 microseconds since the Unix epoch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

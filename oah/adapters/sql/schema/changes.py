@@ -1,7 +1,5 @@
 """Tables for changes. A *change* runs one prompt or script in many repositories, under one name."""
 
-from __future__ import annotations
-
 from sqlalchemy import Boolean, Column, Integer, Table, Text
 
 from oah.adapters.sql.columns import Json, Timestamp

@@ -3,8 +3,6 @@
 Foreign keys delete each row with its session or run, even if an older release performs that deletion.
 """
 
-from __future__ import annotations
-
 from sqlalchemy import Boolean, Column, ForeignKey, Index, Integer, Table, Text, text
 
 from oah.adapters.sql.columns import Timestamp

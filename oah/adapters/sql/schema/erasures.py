@@ -1,7 +1,5 @@
 """Tables for erasures. They hold only IDs, and never expire, because a worker can return after any time."""
 
-from __future__ import annotations
-
 from sqlalchemy import Column, ForeignKey, Index, Integer, Table, Text
 
 from oah.adapters.sql.columns import Json, Timestamp

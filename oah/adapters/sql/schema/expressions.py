@@ -1,7 +1,5 @@
 """Expressions for facts about a row that have no column of their own."""
 
-from __future__ import annotations
-
 from sqlalchemy import select
 
 from oah.adapters.sql.schema.runs import run_attempts, runs

@@ -1,7 +1,5 @@
 """Tables for scaling decisions, rollouts, pauses, circuit breakers, cordons, caps, rate limits and schedules."""
 
-from __future__ import annotations
-
 from sqlalchemy import BigInteger, Boolean, Column, ForeignKey, Index, Integer, PrimaryKeyConstraint, Table, Text, text
 
 from oah.adapters.sql.columns import Json, Timestamp

@@ -1,7 +1,5 @@
 """Tables for dead letters, maintenance jobs, webhooks and the audit log."""
 
-from __future__ import annotations
-
 from sqlalchemy import (
     BigInteger,
     Boolean,

@@ -1,7 +1,5 @@
 """Tables for mailboxes, messages and queue groups."""
 
-from __future__ import annotations
-
 from sqlalchemy import (
     BigInteger,
     Boolean,

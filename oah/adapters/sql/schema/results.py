@@ -1,7 +1,5 @@
 """Tables for usage totals, budgets, pending uploads and git repositories."""
 
-from __future__ import annotations
-
 from sqlalchemy import BigInteger, Boolean, Column, Date, Double, ForeignKey, Index, LargeBinary, Table, Text, text
 
 from oah.adapters.sql.columns import Json, Timestamp

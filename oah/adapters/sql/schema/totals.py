@@ -3,8 +3,6 @@
 See `oah/adapters/sql/monitoring/totals.py`.
 """
 
-from __future__ import annotations
-
 from sqlalchemy import BigInteger, Boolean, Column, Date, Double, Integer, Table, Text
 
 from oah.adapters.sql.columns import Timestamp

@@ -3,8 +3,6 @@
 A *thread* is a watch's record of one issue or pull request.
 """
 
-from __future__ import annotations
-
 from sqlalchemy import BigInteger, Boolean, Column, ForeignKey, ForeignKeyConstraint, Index, Integer, Table, Text
 
 from oah.adapters.sql.columns import Json, Timestamp

@@ -5,8 +5,6 @@ keeps tail latency low when processes share a file. They always use BEGIN IMMEDI
 reads and then writes can fail immediately regardless of the timeout.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import time

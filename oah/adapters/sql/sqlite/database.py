@@ -1,7 +1,5 @@
 """SQLite backend with one shared writer per process, a reader pool and a connection for liveness marks."""
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import time

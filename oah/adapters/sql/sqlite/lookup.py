@@ -1,7 +1,5 @@
 """Look into a project's database without starting its server, and without importing the store."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Write the webhook outbox on SQLite."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """SQLite submit statements. The transaction holds the only write lock, so reads are current and need no row locks."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

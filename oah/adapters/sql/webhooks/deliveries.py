@@ -4,8 +4,6 @@ Each attempt is counted and logged before the request is sent, so an attempt cut
 log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Store webhook endpoints. Lock order: sessions, then the webhook, then its deliveries."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Queue `question.asked` webhook deliveries, which cover only the `run.waiting_tool` events that need a person."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Sequence
 

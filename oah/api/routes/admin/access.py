@@ -1,7 +1,5 @@
 """Routes for workspaces, their API keys and their reserved pools."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import APIRouter, Query

@@ -1,7 +1,5 @@
 """Routes for identifying the caller and for signing browsers in and out."""
 
-from __future__ import annotations
-
 from fastapi import APIRouter
 from starlette.responses import Response
 

@@ -1,7 +1,5 @@
 """Routes for the list of problems, and for releasing the runs that a circuit breaker or a suspicion holds."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import APIRouter, Path, Query

@@ -1,7 +1,5 @@
 """Routes for mailbox subscriptions, queue group receives and message leases."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Route for tracing a message by ID."""
 
-from __future__ import annotations
-
 from fastapi import APIRouter
 from starlette.responses import Response
 

@@ -1,7 +1,5 @@
 """Routes for webhooks and their deliveries."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import APIRouter, Query

@@ -1,7 +1,5 @@
 """Route for unfinished run counts and recent throughput."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from datetime import timedelta
 from typing import Annotated

@@ -1,7 +1,5 @@
 """Routes for workers, cordons, recovery, diagnosis, the controller and agent profiles."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Annotated

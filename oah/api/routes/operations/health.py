@@ -1,7 +1,5 @@
 """Unauthenticated health and metrics routes. They expose no session data."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Annotated, Literal
 

@@ -1,7 +1,5 @@
 """Routes for pauses and concurrency caps."""
 
-from __future__ import annotations
-
 from fastapi import APIRouter
 from pydantic import Field
 from starlette.responses import Response

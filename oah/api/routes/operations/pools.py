@@ -1,7 +1,5 @@
 """Routes for queue health, pools and scaling decisions."""
 
-from __future__ import annotations
-
 from fastapi import APIRouter
 from starlette.responses import Response
 

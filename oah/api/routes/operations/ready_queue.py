@@ -1,7 +1,5 @@
 """Routes for finding and repairing inconsistencies between SQL and the broker."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated
 

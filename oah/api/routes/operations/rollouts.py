@@ -1,7 +1,5 @@
 """Routes for rolling restarts."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The route that says which agents a workspace can start, and with which key."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import asdict
 

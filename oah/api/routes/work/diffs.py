@@ -1,7 +1,5 @@
 """Routes for the changes of a run and of a whole session."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated
 

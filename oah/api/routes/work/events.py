@@ -1,7 +1,5 @@
 """Routes that stream session and run events over SSE."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import ExitStack, aclosing

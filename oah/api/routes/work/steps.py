@@ -3,8 +3,6 @@
 All but `/input` are meant for the agent. They accept the run's own key or any key with the `run` scope.
 """
 
-from __future__ import annotations
-
 import threading
 from enum import StrEnum
 from typing import Any

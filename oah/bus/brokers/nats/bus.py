@@ -5,8 +5,6 @@ subject, so a publish or purge meant for its predecessor cannot affect it. Reade
 plain subscription only to wake up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import secrets

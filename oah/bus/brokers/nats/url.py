@@ -1,7 +1,5 @@
 """Parse the URL of a NATS bus: `nats://USER:PASSWORD@HOST:PORT,HOST:PORT?OPTION=VALUE`."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass, field
 from pathlib import Path

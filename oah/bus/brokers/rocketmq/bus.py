@@ -5,8 +5,6 @@ a shared topic. Clients can create neither. The proxy reports no offsets, sizes 
 generation and is never full.
 """
 
-from __future__ import annotations
-
 import hashlib
 import threading
 import time

@@ -4,8 +4,6 @@ The client's `Producer` and `SimpleConsumer` are not used. They report a missing
 same error, take no CA, cannot end a poll, and receive nothing for minutes after a proxy's restart.
 """
 
-from __future__ import annotations
-
 import secrets
 import threading
 from collections.abc import Iterator, Sequence

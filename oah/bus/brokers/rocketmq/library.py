@@ -4,8 +4,6 @@ That setup creates a directory in the user's home, and closes all of the applica
 so a module with a plain logger takes its place.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 from types import ModuleType

@@ -4,8 +4,6 @@ The broker counts each delivery towards its own dead-letter queue. A reader ther
 stored, even beyond its lease, and receives nothing meanwhile. An outage of SQL thus costs one delivery per reader.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from concurrent.futures import Future

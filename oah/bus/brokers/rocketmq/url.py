@@ -1,7 +1,5 @@
 """Parse the URL of a RocketMQ bus: `rocketmq://ACCESS_KEY:SECRET@HOST:PORT?OPTION=VALUE`."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`oah audit`: inspect the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """`oah controller`: run and inspect the controller."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

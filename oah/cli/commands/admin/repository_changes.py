@@ -1,7 +1,5 @@
 """`oah repo set`: change some options of a stored repository and of its watch."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping
 from dataclasses import asdict

@@ -1,7 +1,5 @@
 """`oah repo show`, `try` and `export`: inspect the definitions of a workspace's repositories."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """`oah secret`: manage a workspace's secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """`oah workspace`: manage workspaces, which scope keys, quotas and fairness."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """`oah dead-letter` and `oah quarantine`: inspect and resolve permanent failures."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

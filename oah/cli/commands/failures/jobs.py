@@ -1,7 +1,5 @@
 """`oah job`: manage and execute maintenance jobs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """`oah recovery`: report on runs that lost their worker."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Commands for pauses and concurrency caps: `oah pause`, `resume`, `pauses` and `cap`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING

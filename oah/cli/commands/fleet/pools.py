@@ -1,7 +1,5 @@
 """`oah pool`: inspect pool load and capacity."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 

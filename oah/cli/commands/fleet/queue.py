@@ -1,7 +1,5 @@
 """`oah queue`: inspect queues and repair the broker from SQL."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """`oah rollout`: manage rolling restarts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

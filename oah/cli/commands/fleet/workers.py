@@ -1,7 +1,5 @@
 """`oah worker`: run and manage workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any

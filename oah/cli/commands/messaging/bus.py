@@ -1,7 +1,5 @@
 """Commands for the event bus: `oah bus status`, `trace`, `redrive`, `setup` and `relay`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import asdict
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """`oah gateway`: run and check the NATS gateway."""
 
-from __future__ import annotations
-
 import json
 import socket
 import time

@@ -1,7 +1,5 @@
 """`oah mailbox` and `oah message`: manage mailboxes, and send, receive and trace messages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

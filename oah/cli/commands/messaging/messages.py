@@ -1,7 +1,5 @@
 """`oah message`: trace message delivery."""
 
-from __future__ import annotations
-
 import click
 
 from oah.cli.display.output import emit_json, format_cell, json_option

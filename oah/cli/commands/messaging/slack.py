@@ -1,7 +1,5 @@
 """`oah slack`: set up and run the Slack bridge."""
 
-from __future__ import annotations
-
 import importlib.util
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """`oah webhook`: manage webhooks and their deliveries."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Get a key for `oah login --sso`. The browser may be on another machine."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Decide what a local agent gets from the environment of the command that started it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Mapping
 from contextlib import suppress

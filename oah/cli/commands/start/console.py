@@ -1,7 +1,5 @@
 """`oah console`: open the web console."""
 
-from __future__ import annotations
-
 import sys
 from urllib.parse import urlencode
 

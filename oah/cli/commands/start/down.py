@@ -1,7 +1,5 @@
 """`oah down`: stop this project's servers."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import click

@@ -1,7 +1,5 @@
 """The options of `oah exec`."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Join the prompt of `oah exec` with piped text, and decide whether the program may expand `@path` in it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass

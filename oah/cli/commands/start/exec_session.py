@@ -1,7 +1,5 @@
 """Create the session of an `oah exec`, or prepare an existing one."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Collect what a session gets from the user's environment."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from pathlib import Path

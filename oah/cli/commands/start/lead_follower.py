@@ -1,7 +1,5 @@
 """Show the runs of a lead's children beside its own, and relay their questions."""
 
-from __future__ import annotations
-
 import queue
 import time
 from contextlib import suppress

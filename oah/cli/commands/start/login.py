@@ -1,7 +1,5 @@
 """`oah login` and `oah logout`: store the address and key of an API for the CLI and the SDK."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -1,7 +1,5 @@
 """Express the provider in a user's settings as the variables that a session needs to reach it."""
 
-from __future__ import annotations
-
 import json
 import tomllib
 from collections.abc import Mapping

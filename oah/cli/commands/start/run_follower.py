@@ -1,7 +1,5 @@
 """Show a run's progress on stderr and relay the agent's questions to the user."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Mapping

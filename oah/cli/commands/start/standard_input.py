@@ -1,7 +1,5 @@
 """Use the standard input of `oah exec` as context for the prompt, or as answers to the agent's questions."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import re

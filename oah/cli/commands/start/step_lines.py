@@ -1,7 +1,5 @@
 """Describe an agent's tool call in a line that a person can read."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Details that help a person to follow an agent. The output for scripts has none of them."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Choose a session's environment, and read the variables, skills and MCP servers for an agent that runs as its user."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Read the user's own agent settings and git identity, which an agent's separate home would hide."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import tomllib

@@ -1,7 +1,5 @@
 """`oah agent`: list and check agent profiles."""
 
-from __future__ import annotations
-
 import dataclasses
 import shutil
 from datetime import timedelta

@@ -4,8 +4,6 @@ Escape sequences that change mouse, focus or paste modes are filtered out. A win
 shows a cropped view without colours. In write mode, the agent's terminal is resized to fit the window. Ctrl-] detaches.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -3,8 +3,6 @@
 An answer to the lost attempt would be discarded. The run therefore starts again first, and asks again.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

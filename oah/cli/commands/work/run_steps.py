@@ -1,7 +1,5 @@
 """Commands for a run's input, steps and child waits."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -3,8 +3,6 @@
 A run's diff is everything that changed in its directory meanwhile, so it can hold the user's own work or another run's.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Commands for sending messages to a session's agent and waking it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

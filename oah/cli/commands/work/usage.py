@@ -1,7 +1,5 @@
 """Report tokens and costs with `oah usage`, and show or set a spending limit with `oah workspace budget`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from datetime import UTC, date, datetime

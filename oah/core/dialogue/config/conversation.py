@@ -1,7 +1,5 @@
 """Parse the `[resume]` and `[record]` tables of a profile."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, Self
 

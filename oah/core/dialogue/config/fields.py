@@ -1,7 +1,5 @@
 """Field types and validation shared by the tables of a profile."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated
 

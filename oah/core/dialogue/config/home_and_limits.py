@@ -1,7 +1,5 @@
 """Parse the home directory, worktree and resource limit tables of a profile."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Any
 

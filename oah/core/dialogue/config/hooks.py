@@ -1,7 +1,5 @@
 """Parse hook definitions from a profile or from the deployment settings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Annotated, Any, Self

@@ -1,7 +1,5 @@
 """The `[options]` table, which maps portable options to a program."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, Self, get_args
 

@@ -1,7 +1,5 @@
 """The tables that prepare and check an agent program, whatever its driver."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal
 

@@ -1,7 +1,5 @@
 """Parse the tables of a `kind = "screen"` profile. See docs/reference/profiles.md for the format."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta

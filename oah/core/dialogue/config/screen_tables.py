@@ -1,7 +1,5 @@
 """The keys of the tables that describe a full-screen program."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

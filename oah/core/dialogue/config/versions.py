@@ -1,7 +1,5 @@
 """Parse an agent program's version and check that its profile supports it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Convert the messages of Claude Code's stream-json protocol."""
 
-from __future__ import annotations
-
 from oah.core.dialogue.direct.claude_permissions import (
     Site,
     list_lasting_permissions,

@@ -3,8 +3,6 @@
 Scripts answer by number or label. Each request therefore gets the same choices as over the program's ACP adapter.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Convert the messages of `codex app-server`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

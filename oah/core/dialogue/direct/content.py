@@ -1,7 +1,5 @@
 """Convert questions and attached files, which both programs treat alike."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Pair the options of a permission request with the program's own responses."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.dialogue.protocol.fields import Json, get_text

@@ -1,7 +1,5 @@
 """Present a tool call that OAH's hook holds as a permission request."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import replace

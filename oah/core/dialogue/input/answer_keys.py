@@ -1,7 +1,5 @@
 """Convert an answer to an agent's question into keystrokes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Recognize the text that a program would take for one of its own commands."""
 
-from __future__ import annotations
-
 import re
 
 _SLASH_COMMAND = re.compile(r"\s*/[\w:-]+(?:\s|\Z)")

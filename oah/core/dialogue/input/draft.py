@@ -3,8 +3,6 @@
 These programs have no input box to inspect, so the draft's length is estimated from keystrokes.
 """
 
-from __future__ import annotations
-
 import re
 
 _LINE_RESET_KEYS = b"\r\n\x03\x04\x15"

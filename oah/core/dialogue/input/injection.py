@@ -8,8 +8,6 @@ submit key on its own, then waits for the composer to empty or the program to st
 repeated, but the text is written only once.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from enum import StrEnum

@@ -4,8 +4,6 @@ A *mention* is `@` and a path, such as `@../notes.txt`. Some programs send a men
 tool call, so no approval or deny rule applies. They differ in where a mention ends, so only its start is examined.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Callable, Container

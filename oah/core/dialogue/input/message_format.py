@@ -4,8 +4,6 @@ The header gives the message ID and the authenticated sender. OAH never interpre
 line count, so a recipient can recognize a forged header inside the text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from oah.core.dialogue.input.injection import sanitize_input

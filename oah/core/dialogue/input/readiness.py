@@ -1,7 +1,5 @@
 """Decide from the screen whether an agent is ready for input."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from enum import StrEnum
 from typing import assert_never

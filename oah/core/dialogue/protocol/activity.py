@@ -1,7 +1,5 @@
 """Track whether a program says that it is working. It may continue after its response, or start a turn by itself."""
 
-from __future__ import annotations
-
 from oah.core.dialogue.protocol.fields import Json, get_text
 from oah.core.dialogue.protocol.rules import ProtocolRules
 from oah.core.dialogue.transcripts.json_paths import parse_selector

@@ -1,7 +1,5 @@
 """Express attachments and MCP servers in the terms of ACP."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Mapping, Sequence
 

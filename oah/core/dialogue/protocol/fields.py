@@ -1,7 +1,5 @@
 """Read optional fields of messages. A field of the wrong type counts as missing."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Present a form (an elicitation) as a series of questions, one for each field."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

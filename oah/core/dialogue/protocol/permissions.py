@@ -4,8 +4,6 @@ Programs order and label their options differently. Choices are sorted by kind, 
 `Yes` and `No`, so the same answer or rule works for every program and never grants a lasting permission by accident.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Plan mode is the only mode that outlasts a process. Any other may be looser than the session's permission level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Track the model and the version that a program reports."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.dialogue.protocol.fields import Json, get_text

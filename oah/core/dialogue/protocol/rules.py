@@ -1,7 +1,5 @@
 """Parse a profile's optional `[acp]` table."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Literal
 

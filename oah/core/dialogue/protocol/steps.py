@@ -4,8 +4,6 @@ The protocol does not report model calls. A model step covers each period in whi
 script runs. A *script* is code with which a model makes several calls, and gets their results together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Convert the token counts and running cost of a session to usage per turn."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from oah.core.dialogue.protocol.fields import Json, get_list, get_object, get_text, get_value, has_extension

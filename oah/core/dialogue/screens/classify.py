@@ -8,8 +8,6 @@ A screen that matches no rule is unrecognised. Callers may proceed past it after
 screen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta

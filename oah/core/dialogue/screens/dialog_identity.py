@@ -9,8 +9,6 @@ Ambiguous changes make it a new dialog, and the user is asked again. So does a c
 moves further than the elapsed time. Profiles can declare other animated lines in a dialog's `ticks`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Recognise a selection menu without a profile rule, so that a new or changed dialog can still be answered."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Stream a reply line by line while it is being drawn on screen."""
 
-from __future__ import annotations
-
 
 class PartialReply:
     """Tracks successive versions of a reply and emits each stable line once."""

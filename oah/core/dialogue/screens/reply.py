@@ -4,8 +4,6 @@ This is best effort: programs wrap and decorate their output, and the alternate 
 replies, a profile can configure a transcript or headless mode.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

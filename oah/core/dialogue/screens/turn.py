@@ -4,8 +4,6 @@ The program's log decides where the profile can read one. Otherwise the screen m
 must have worked or replied since the submit, because the screen may still show the previous turn.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import assert_never

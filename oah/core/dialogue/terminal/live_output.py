@@ -1,7 +1,5 @@
 """Limit the text of a turn's `run.output` events to its head and tail, and say where it was cut."""
 
-from __future__ import annotations
-
 from oah.core.dialogue.terminal.text import format_gap
 
 HEAD_BYTES = 1024 * 1024

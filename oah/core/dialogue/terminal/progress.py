@@ -5,8 +5,6 @@ full-screen mode) counts only if it has not been seen recently. The comparison u
 decoration, counters and elapsed time.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict
 from collections.abc import Sequence

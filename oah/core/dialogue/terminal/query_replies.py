@@ -5,8 +5,6 @@ sequences that the emulator cannot handle. The replies therefore describe a plai
 A reply never contains text that the program chose.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 

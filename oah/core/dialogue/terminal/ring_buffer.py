@@ -4,8 +4,6 @@ Offsets count from when the terminal was opened. Each reader tracks its own offs
 reader that falls behind the buffer must restart from a snapshot.
 """
 
-from __future__ import annotations
-
 RING_BUFFER_BYTES = 256 * 1024
 """Bytes retained after trimming. The buffer grows to twice this size between trims."""
 

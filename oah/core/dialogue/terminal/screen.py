@@ -1,7 +1,5 @@
 """An immutable snapshot of a terminal's screen and scrollback."""
 
-from __future__ import annotations
-
 import unicodedata
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 This suits line-oriented programs such as shells and interpreters. Full-screen programs need the terminal emulator.
 """
 
-from __future__ import annotations
-
 import re
 
 MAX_RESULT_BYTES = 1024 * 1024

@@ -5,8 +5,6 @@ A selector is a dotted path of object keys; lists are traversed implicitly. It m
 a stream of documents the last match wins, so intermediate messages are not mistaken for the reply.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

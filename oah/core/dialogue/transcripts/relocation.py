@@ -1,7 +1,5 @@
 """Replace a session's former paths in its transcript, so that the model names files that it can open."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ In the profile's `[record]` table, `said` and `told` are JSON selectors for agen
 HOME that contains `{ref}`, and defaults to `resume.record`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.dialogue.terminal.screen import fold_text

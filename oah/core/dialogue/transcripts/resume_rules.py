@@ -1,7 +1,5 @@
 """Rules for resuming an agent's conversation, and for finding its ID."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ A killed agent can leave an incomplete last line or a tool call without a result
 every later request. Both can be repaired by truncating the file. Any other damage makes the transcript unusable.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Actors: the names under which sessions, runs, usage and audit records are attributed."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

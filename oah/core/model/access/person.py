@@ -1,7 +1,5 @@
 """People who sign in through an identity provider, and the rules that give them access."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.model.access.workspace import Scope

@@ -1,7 +1,5 @@
 """Workspaces and their API keys."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

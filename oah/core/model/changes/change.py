@@ -8,8 +8,6 @@ A *repair* is a run that follows up on the change's pull request, for example af
 by the repository's *watch*, which polls the forge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime

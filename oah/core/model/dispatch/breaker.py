@@ -8,8 +8,6 @@ cannot start at all has a `WorkerFault` instead.
 A worker may fail with only one *dependency*: one model or one repository, used with one credential.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum

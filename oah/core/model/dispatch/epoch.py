@@ -1,7 +1,5 @@
 """Epochs identify one lifetime of the broker's data. A new epoch means that the data is rebuilt from SQL."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum

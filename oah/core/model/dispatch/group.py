@@ -1,7 +1,5 @@
 """Groups of sessions that can be paused or capped: a workspace, a pool, a profile or the whole deployment."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum

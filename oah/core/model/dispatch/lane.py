@@ -1,7 +1,5 @@
 """A lane is a session's routing key, ``<pool>/<profile>``, fixed when the session is created."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

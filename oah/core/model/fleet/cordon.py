@@ -1,7 +1,5 @@
 """Operator cordons that persist across worker restarts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Options for draining a worker, which stops accepting runs and finishes its active ones."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta

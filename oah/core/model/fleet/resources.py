@@ -1,7 +1,5 @@
 """The CPU, memory and processes that a session's process trees use, and limits on them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from oah.core.model.runs.run import RunError

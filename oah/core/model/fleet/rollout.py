@@ -1,7 +1,5 @@
 """Rollouts, which drain and restart a pool's workers one batch at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

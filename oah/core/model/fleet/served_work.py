@@ -1,7 +1,5 @@
 """The work that a local supervisor gives its session worker."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

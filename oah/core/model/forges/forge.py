@@ -1,7 +1,5 @@
 """Issues, pull requests, comments and checks, in one form for all forges."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum

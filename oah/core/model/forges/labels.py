@@ -1,7 +1,5 @@
 """The labels and metadata that tie a session or a run to an issue or a pull request."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """An agent's review of a pull request, and its place in the pull request's diff."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Define the event bus envelope, the outbox and inbox states, and the stream names."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from typing import Any, NamedTuple

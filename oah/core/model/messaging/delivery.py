@@ -1,7 +1,5 @@
 """Outcomes of typing text into an agent's terminal."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

@@ -1,7 +1,5 @@
 """Mailboxes: ordered, durable message queues that are named, private or owned by a session."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Mailbox messages and the delivery state of messages for agents."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

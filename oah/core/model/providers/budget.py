@@ -1,7 +1,5 @@
 """Limits on the tokens and cost that a workspace, or each person in it, may use per calendar period."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Model calls, and the prices that an administrator gives to model names."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

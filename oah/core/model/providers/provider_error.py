@@ -1,7 +1,5 @@
 """Error codes for failures of the model provider behind an agent program."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from enum import StrEnum

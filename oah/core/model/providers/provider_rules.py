@@ -1,7 +1,5 @@
 """Describe how an agent program finds its model provider."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Token counts and cost that an agent program reports or the worker's proxy meters."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Limits on tokens and cost that stop a run while it is active."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.model.ids import RunId

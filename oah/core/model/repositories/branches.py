@@ -1,7 +1,5 @@
 """A session's branch as its clone, the git server and the forge have it."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field

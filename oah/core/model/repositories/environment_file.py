@@ -1,7 +1,5 @@
 """A repository's environment: the commands, variables and instructions with which an agent works on it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Session events, numbered without gaps under the session's row lock."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime

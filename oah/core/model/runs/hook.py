@@ -1,7 +1,5 @@
 """Hooks: commands and HTTP calls that a worker makes around the runs it executes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """What recurring work does while its previous run is unfinished."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 

@@ -1,7 +1,5 @@
 """Questions that an agent asks the user through on-screen dialogs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ The keys are `max_retries`, `initial_seconds`, `factor`, `max_seconds`, `jitter`
 its profile, which overrides the deployment.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

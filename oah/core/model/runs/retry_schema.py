@@ -1,7 +1,5 @@
 """Parse the retry options of a request body or a profile."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Text that was sent into a model's turn while it worked."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Timeout error codes, shared by SQL, events, metrics and API responses. See docs/reference/timeouts.md."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from oah.core.model.runs.run import RunError, StopReason

@@ -1,7 +1,5 @@
 """The history of a finished run, and the trace spans that describe it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime

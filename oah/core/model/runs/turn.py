@@ -4,8 +4,6 @@
 the run's output, and only these two turns can sleep. The reply to a `Message` is stored with that message.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Literal
 

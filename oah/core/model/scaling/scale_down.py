@@ -1,7 +1,5 @@
 """State kept while a pool scales down."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The ancestors of a child session that has a `cwd`. Their directories limit where that child may work."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, TypedDict
 

@@ -1,7 +1,5 @@
 """The three types of hold that are stored as a session's `backoff`, because earlier releases know only that reason."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """A lead and its children. A lead is a session with `delegate_to`, or an API key's actor that uses the same tools."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """The profiles with which one agent program can be driven."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """The configuration that a project gives its agents: hooks, servers, rules, variables, skills and instructions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """The layout of a user's own agent settings."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

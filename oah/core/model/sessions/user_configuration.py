@@ -1,7 +1,5 @@
 """The settings of a user's own agent program, for an agent that runs as its user."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field

@@ -3,8 +3,6 @@
 Such an agent has the user's real home. Only the program's own directory, with the conversation, stays in the session.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Blobs from lost or retried attempts may not be referenced by any row, so cleanup finds them by key prefix.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

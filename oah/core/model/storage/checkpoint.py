@@ -1,7 +1,5 @@
 """Checkpoints, which are snapshots of a turn in progress, and the attempts that continue from them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

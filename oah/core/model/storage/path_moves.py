@@ -1,7 +1,5 @@
 """Translate recorded paths after a project or its data directory has moved."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

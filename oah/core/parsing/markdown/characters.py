@@ -3,8 +3,6 @@
 These are the characters that a reader of the forge's web page does not see.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

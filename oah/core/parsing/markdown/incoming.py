@@ -4,8 +4,6 @@ The source is parsed before anything is removed. Removing even an invisible char
 start a code block where the forge does not.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import re

@@ -3,8 +3,6 @@
 Code stays as it is. The prose around it is escaped so that no forge can disagree about where the code begins.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 

@@ -3,8 +3,6 @@
 The patterns follow a browser's tokenizer. `html.parser` treats unfinished markup differently in each Python release.
 """
 
-from __future__ import annotations
-
 import html
 import re
 

@@ -4,8 +4,6 @@ Code is always fenced, each line repeats the markers of its lists and quotes, an
 Emphasis is not parsed, so its markers pass through as text.
 """
 
-from __future__ import annotations
-
 import re
 from abc import ABC, abstractmethod
 

@@ -4,8 +4,6 @@ Later code can assume that text has no NUL characters, which PostgreSQL rejects 
 surrogates, which cannot be encoded as UTF-8.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping

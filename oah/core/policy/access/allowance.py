@@ -6,8 +6,6 @@ reserve only while it holds less than remains free. The largest user is therefor
 take the last place from one that holds nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum

@@ -5,8 +5,6 @@ rate. The only state is one database timestamp in microseconds. It is clamped if
 the clock moves back or the limit is raised.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

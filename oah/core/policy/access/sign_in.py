@@ -1,7 +1,5 @@
 """Decide who a person is and what they may access, from the claims of an identity provider."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from oah.core.model.access.actor import normalize_name, of_person

@@ -1,7 +1,5 @@
 """The limits on the cost and duration of a change's runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

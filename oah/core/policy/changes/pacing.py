@@ -4,8 +4,6 @@ The state is the timestamps of the latest requests of each kind, which may be re
 a number of requests within any period of its length.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal

@@ -3,8 +3,6 @@
 A script has no memory, so it must never see its own earlier edits or those of a script that was cut short.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

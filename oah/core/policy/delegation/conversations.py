@@ -5,8 +5,6 @@ with a tag derived from that identifier, as in `tests@3fa9c2`. Calls that identi
 without a tag.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection
 from dataclasses import dataclass

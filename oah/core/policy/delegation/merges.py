@@ -1,7 +1,5 @@
 """Decide which part of a child's change a lead may apply, and which part its files already have."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence

@@ -1,7 +1,5 @@
 """Build the delegation tools' replies and the notices that OAH sends to a lead or a child."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 

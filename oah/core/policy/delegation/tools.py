@@ -1,7 +1,5 @@
 """Define the delegation tools for each kind of caller. Every model request carries these texts, so they are short."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Decide whether an agent that has no new message keeps waiting for one."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 In this module, an *ignored* path is a path that git ignores. A child's *change* is its diff against one of those trees.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ their runs, so each one computes its own share from the offers of the others. A 
 load. That only makes this worker's share smaller, and it then computes a new one.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Collection, Sequence
 

@@ -4,8 +4,6 @@
 or it starts once its delay is over and gets the error that it would have got at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ A *circuit* is a model provider or a git server, used with one credential, a cop
 *traits* are its ID and, for a provider, digests of its environment variables. See `oah.core.model.dispatch.breaker`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -4,8 +4,6 @@ A matching ID is not enough after a server restart, because an old snapshot can 
 If the server hides its run ID, or the broker is in-process, only the epoch ID is compared.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

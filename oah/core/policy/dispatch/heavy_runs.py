@@ -5,8 +5,6 @@ way ends, and keeps them again for twice as long. The wait grows until it outlas
 cannot starve. A run that lasts for hours does not leave the other slots idle meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Set
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Compare a session's state in the broker with SQL and choose a repair."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

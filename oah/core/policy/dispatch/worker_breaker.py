@@ -6,8 +6,6 @@ dependency. A worker has one breaker for each workspace, because a workspace can
 choice. The breaker of an outside system also holds one worker back, so that its next trial goes to another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -7,8 +7,6 @@ An agent reaches its usual memory some time after it starts. Until then, the dif
 growing with its conversation, so a share of its current memory stays reserved while it runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from datetime import timedelta

@@ -4,8 +4,6 @@ The worker keeps a *reserve* of each resource, large enough to notice steady gro
 limit. With less than twice the reserve free, the resource is *short*. With less than the reserve, it is *exhausted*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum

@@ -3,8 +3,6 @@
 Pressure starts when a metric reaches its threshold. Hysteresis and a minimum duration prevent flapping.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta

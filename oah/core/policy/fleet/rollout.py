@@ -12,8 +12,6 @@ workers throughout.
 Persistent operator cordons carry over to successors independently of the rollout. Other cordons end with their worker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta

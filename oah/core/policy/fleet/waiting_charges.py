@@ -5,8 +5,6 @@ would have without the workspaces that have more waiting runs. The largest user 
 workspace without waiting runs bears none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 

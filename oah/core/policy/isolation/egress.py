@@ -4,8 +4,6 @@ A host name can resolve to any address, so the resolved address is checked on ev
 The ranges come from the IANA special-purpose address registries.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Decide which hosts a session may reach. A list of None restricts nothing."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

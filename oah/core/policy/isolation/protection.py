@@ -1,7 +1,5 @@
 """Decide which of a worker's missing protections a run must report."""
 
-from __future__ import annotations
-
 from oah.core.model.fleet.protection import Protection
 
 AGENT_SANDBOX_REMEDY = (

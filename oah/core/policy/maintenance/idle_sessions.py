@@ -1,7 +1,5 @@
 """Decide whether an idle session may be closed. Retention later deletes a closed session's files, so doubt keeps it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Decide which files a manually requeued run starts from, and describe them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 

@@ -4,8 +4,6 @@ Three consecutive confirmations halve the delay. A failure sets it according to 
 unverified input only resets the confirmation count.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import timedelta
 

@@ -4,8 +4,6 @@ A session's *lineage* is the session, the one whose agent created it, and so on.
 lineages meet. A run *covers* a wake by being its parent, so the run's limits, actor and cancellation apply to it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 

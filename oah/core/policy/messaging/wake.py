@@ -4,8 +4,6 @@ A wake checks the mailbox once more before it ends, so a burst of messages needs
 run is about to start, because it delivers messages before its own prompt.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum

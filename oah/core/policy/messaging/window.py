@@ -13,8 +13,6 @@ few runs its concurrent handlers one after another. Only the acknowledgements sh
 All times are in monotonic seconds.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Select and add up the usage of a workspace's actors."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 

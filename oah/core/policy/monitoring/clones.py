@@ -1,7 +1,5 @@
 """Find workers that have one identity, because one's data directory is a copy of the other's."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta

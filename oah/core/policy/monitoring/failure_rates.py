@@ -1,7 +1,5 @@
 """Decide whether a pool's recent failures point to a fault of the deployment."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta

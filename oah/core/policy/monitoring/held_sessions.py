@@ -1,7 +1,5 @@
 """Report the sessions that are held because their files are missing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Describe the lost pods of scaled pools as problems."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Mapping
 from typing import assert_never

@@ -3,8 +3,6 @@
 Bucket bounds grow by 10%, so quantile estimates are accurate to within 5%.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Decide which of a pool's totals a finished run adds to."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import StrEnum
 

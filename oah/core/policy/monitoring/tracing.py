@@ -1,7 +1,5 @@
 """Build a run's trace from its history. IDs are hashes, so every controller builds the same spans."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Report the directories of sessions that workers cannot delete."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator
 

@@ -4,8 +4,6 @@ A session's variables are fixed when it is created, but each `oah exec` brings t
 rules. The command gives them to a worker of the same user, and none of them is stored in the database.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace

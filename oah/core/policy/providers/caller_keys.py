@@ -1,7 +1,5 @@
 """Everything that a session gets from the user of `oah exec`. It stays in memory."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ The session stores the variables that select the provider. Credentials and heade
 `oah.core.policy.providers.caller` checks that they still belong to the session's provider.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """Recognize the keys that people make up for a provider that needs none, such as a local model."""
 
-from __future__ import annotations
-
 import re
 
 _MAX_LENGTH = 32

@@ -1,7 +1,5 @@
 """Decide whether a person's budget allows another run, and word the refusal and the warning."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from oah.core.model.access.actor import is_person

@@ -4,8 +4,6 @@ The agent gets a *placeholder* instead of such a key, and the proxy puts the rea
 secret is one that may be sent only to one origin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address

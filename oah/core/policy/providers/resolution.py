@@ -3,8 +3,6 @@
 `oah exec`, the API, the proxy and the drivers all call `resolve_provider`, so that they agree on the answer.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Choose between a program's own estimate of a turn's cost and the prices of its logged calls."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 

@@ -1,7 +1,5 @@
 """Decide whether a run may send another model request under its own limits, its ancestors' and its workspace's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from oah.core.model.ids import RunId

@@ -1,7 +1,5 @@
 """Decide how long the proxy delays requests with an API key after the model provider has reported a rate limit."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

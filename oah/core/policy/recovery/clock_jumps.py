@@ -7,8 +7,6 @@ is inconclusive and suspends recovery for that pass.
 Each sample is compared with all samples from the last lease period, to catch small steps that add up.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

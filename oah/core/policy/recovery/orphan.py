@@ -7,8 +7,6 @@ The caller must read SQL before Redis, and make its write conditional on the `se
 confirmation then cannot be missed, however slow the caller is.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 

@@ -3,8 +3,6 @@
 The history is a file, which a cloned machine has too. The process that it names may therefore still run elsewhere.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import timedelta
 

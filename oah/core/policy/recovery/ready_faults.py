@@ -1,7 +1,5 @@
 """Classify inconsistencies between a session's state in SQL and in the broker."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum

@@ -10,8 +10,6 @@ or resolved conflicts is kept like any other commit. When work is moved after a 
 commit.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from oah.core.model.repositories.branches import Branches, Commit

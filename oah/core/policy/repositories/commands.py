@@ -5,8 +5,6 @@ can tell which lines end a command, and which lie in a quote, a here-document or
 therefore asks `sh -n` where a test fits, inserts the tests, and evaluates the result in one shell.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

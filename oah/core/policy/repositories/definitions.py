@@ -3,8 +3,6 @@
 A session's `repository` option holds the combined fields, and in `overrides` the names of those that it set itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Name lock files, and write the texts with which an agent changes a repository's dependencies."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Sequence

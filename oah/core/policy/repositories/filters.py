@@ -4,8 +4,6 @@ A clone gets only the name of a filter, from `.gitattributes`. If the filter's c
 a file as it is. That commit stays as it is once the filter works, so the blobs themselves must be tested.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

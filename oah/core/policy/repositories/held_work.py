@@ -5,8 +5,6 @@ request that was to be published, but that was cancelled or did not complete its
 continues it, but a repair or a review does not. Either kind is a *hold*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import StrEnum
 

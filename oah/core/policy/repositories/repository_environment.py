@@ -3,8 +3,6 @@
 A stored value always wins over the file's. The file grants nothing: it only names the repositories that it needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """Say in a pull request who has asked for it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from oah.core.model.access.actor import is_person, split_key_actor

@@ -1,7 +1,5 @@
 """Write a reviewer's instructions and rules. Workers use this, so it loads nothing else about watches."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Recognize the files that control CI, reviews or agents, and decide whether their push must wait."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 

@@ -3,8 +3,6 @@
 A *template* is a value in which `${NAME}` stands for one of the session's variables, and `$$` for a dollar sign.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Parse the answer rules of a profile or workspace."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Self
 

@@ -1,7 +1,5 @@
 """Choose the next step of an attempt whose agent is ready. `oah.worker.execution.attempt` carries the steps out."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import assert_never
 

@@ -3,8 +3,6 @@
 A call is *in doubt* if it may have acted outside the session's files, and the agent's conversation lacks its result.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from datetime import datetime

@@ -6,8 +6,6 @@ also apply.
 The limits are exact under concurrent requests, because children are counted under the lock of the parent's session.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from oah.core.model.dispatch.lane import Lane

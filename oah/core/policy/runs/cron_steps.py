@@ -3,8 +3,6 @@
 A step only counts within its own field, so `*/120 * * * *` fires at minute 0 of every hour.
 """
 
-from __future__ import annotations
-
 import re
 
 from oah.errors import InvalidRequest

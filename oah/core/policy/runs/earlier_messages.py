@@ -3,8 +3,6 @@
 The result is the agent's last message. An agent can write its findings, call one more tool, and end with "see above".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from oah.core.model.runs.event import Event, EventType

@@ -1,7 +1,5 @@
 """Decide whether a finished turn needs another: for the reason of a refusal, or for valid structured output."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from oah.core.model.runs.run import Step

@@ -1,7 +1,5 @@
 """Describe an agent's question in plain text."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 

@@ -3,8 +3,6 @@
 A *sleeping* run keeps its question open, but has no process and no lease. An answer starts a new attempt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Decide which steering texts a model lacks, and add them to its next input."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Match the start and end reports of an attempt's steps, limit their size and detect step timeouts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace

@@ -3,8 +3,6 @@
 Rules see only the questions of such a program. It must therefore ask before each change, and never learn to stop.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from oah.core.model.runs.question import DialogKind, Question

@@ -4,8 +4,6 @@ A pod is lost if it counts toward the pool's size, takes no runs, and has a caus
 that has never worked is therefore lost only if its volume or its node is known to be at fault.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime, timedelta

@@ -13,8 +13,6 @@ disk or was released. A user *releases* a session by closing it, and is warned a
 Until it is spent, a worker starts its session's runs itself, so that a full pool cannot hold them up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Tell a pool whose pods are starting from one whose pods cannot start, and store that with a scaling decision."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from datetime import timedelta
 from typing import Any

@@ -5,8 +5,6 @@ the memory for another agent or is cordoned. Blocked slots count as occupied, so
 waiting.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 

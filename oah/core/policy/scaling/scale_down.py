@@ -5,8 +5,6 @@ worker that has stopped reporting is removed after a timeout, if the store shows
 information alone never justifies removal. A worker stays while it has the only copy of a sleeping run's files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta

@@ -3,8 +3,6 @@
 Each worker serves one session. A pool therefore needs a worker for each session that has or awaits one, plus spares.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Choose a coding agent for a user who has not named one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 
 from oah.core.model.sessions.drivers import Drivers

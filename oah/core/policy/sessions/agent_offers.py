@@ -1,7 +1,5 @@
 """Decide what a new session of each agent needs in a workspace, and which agent to propose."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any

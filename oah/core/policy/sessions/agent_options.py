@@ -3,8 +3,6 @@
 A portable option, such as `model`, has the same name for all agents, and each profile translates it for its program.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import get_args
 

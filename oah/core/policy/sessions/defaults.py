@@ -1,7 +1,5 @@
 """Combine a workspace's default session fields with those of a request."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

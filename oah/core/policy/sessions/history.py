@@ -1,7 +1,5 @@
 """Decide which turns of a key's conversation its rewinds have dropped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime

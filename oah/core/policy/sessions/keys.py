@@ -1,7 +1,5 @@
 """Rules for the sessions that a caller's key names."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, get_args

@@ -1,7 +1,5 @@
 """Decide for each run whether the user's own settings may approve its calls."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, cast
 

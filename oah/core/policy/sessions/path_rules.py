@@ -4,8 +4,6 @@ A rule has the form `Edit(PATTERN)`. The pattern follows gitignore, except that 
 start at the home or at a project also exist in that form. See `oah.core.dialogue.user_settings`.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Decide where an agent's project configuration comes from."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from oah.core.model.forges.labels import REPOSITORY_LABEL

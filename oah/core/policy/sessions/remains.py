@@ -6,8 +6,6 @@ The next merge starts from the last apply that counts, so a part that was undone
 `oah.core.model.sessions.applies` defines the terms. A *tree* is the name of a set of files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Find the restrictions of a run that only a later release can enforce."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 from oah.core.model.fields import RUN_SHAPE, SESSION_SHAPE

@@ -4,8 +4,6 @@ A *restriction* is a setting that limits what an agent may do. Each has one func
 value narrowed to that of another session, its *limit*. A test fails for a setting that is not classified.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Literal, get_args

@@ -1,7 +1,5 @@
 """Read, compare and change the *settings* of a session, which are the fields that can change between runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, cast

@@ -5,8 +5,6 @@ that are wanted at the moment, so a command never starts the waiting runs of ano
 longer served returns to its queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 from datetime import timedelta

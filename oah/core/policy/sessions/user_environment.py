@@ -1,7 +1,5 @@
 """Decide which of the user's variables a local agent inherits."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 

@@ -1,7 +1,5 @@
 """Decide which files of a new clone have the same bytes as those of an earlier checkout, without reading them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A missing row can mean that the blobs are garbage. It can also mean a wrong data
 or an outdated copy of the right database. Each deployment therefore leaves a *mark* in the store that it uses.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

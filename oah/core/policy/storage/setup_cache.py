@@ -4,8 +4,6 @@ An entry is a directory of blobs, `setups/REPOSITORY/KEY/TIMESTAMP-NONCE`, besid
 its own entry, so workers need no lock.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

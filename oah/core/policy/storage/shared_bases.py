@@ -18,8 +18,6 @@ copy. It can therefore join a base whose damage nobody has found yet, and then n
 A restore from an intact base never contacts the forge.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable

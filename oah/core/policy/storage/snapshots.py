@@ -1,7 +1,5 @@
 """Decide which directories a snapshot leaves out, which blobs are garbage, and when a disk needs space."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence

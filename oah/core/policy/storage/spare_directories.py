@@ -3,8 +3,6 @@
 A *spare* is a checkout and an unpacked setup that no session has touched. A new session takes both by renaming them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ This matters only with a host list, which may keep uv from building again. A bui
 It also depends on the sources, unless the installation is editable and pure Python.
 """
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ By default, a delivery is retried for about an hour. The endpoint also backs off
 delivery failed, so an unavailable receiver is not contacted once per pending delivery.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta

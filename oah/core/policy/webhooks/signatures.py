@@ -4,8 +4,6 @@ The signature covers `<id>.<timestamp>.<body>`. A secret is `whsec_` followed by
 hold several space-separated signatures, of which one must match.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

@@ -4,8 +4,6 @@ A run is created in the transaction that consumes its request. Workers do nothin
 ended runs while it has open requests.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence

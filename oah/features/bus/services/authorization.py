@@ -1,7 +1,5 @@
 """Decide which workspace a bus message may act for."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from oah.bus.frames import Frame, Signer

@@ -1,7 +1,5 @@
 """Report the backlog of the event bus as metrics."""
 
-from __future__ import annotations
-
 from oah.core.model.messaging.bus import OutboxState
 from oah.features.bus.sql.repository import BusRepository
 from oah.ports.telemetry import Telemetry

@@ -12,8 +12,6 @@ of its route. If the two requests go to different runtimes, the relay removes `a
 sees the first request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

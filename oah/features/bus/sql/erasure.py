@@ -4,8 +4,6 @@ An erased request keeps one blank row in the relay's inbox and one in the built-
 caller's next repeat would count as a new request, and would run. Its response becomes `erased`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime

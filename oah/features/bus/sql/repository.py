@@ -1,7 +1,5 @@
 """Connect the event bus to the sessions, runs, keys and dead letters in OAH's own database."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import datetime, timedelta

@@ -3,8 +3,6 @@
 Each decision depends only on the task's current state, so a request that is repeated or interrupted does no harm.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Turn a request for a change into repositories, branches, run fields and a ceiling for the cost."""
 
-from __future__ import annotations
-
 import fnmatch
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Publish, requeue, stop, close and refresh the repositories of a change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import takewhile

@@ -1,7 +1,5 @@
 """Apply one action to many repositories within a request's time, and keep their failures apart."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

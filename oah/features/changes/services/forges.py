@@ -1,7 +1,5 @@
 """Reach the forges of a change's repositories from the API."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 

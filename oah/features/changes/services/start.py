@@ -1,7 +1,5 @@
 """Give a change's prompt to each repository that lacks it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any

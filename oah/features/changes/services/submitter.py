@@ -1,7 +1,5 @@
 """Build and store the sessions and runs of a change's members."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Only the latest past fire time can produce a run, and only within the catch-up w
 missed. Times come from the database clock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Decide when a schedule that produces no runs is a problem."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import datetime, timedelta

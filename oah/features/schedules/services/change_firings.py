@@ -4,8 +4,6 @@ A firing stores its repositories with its record in the schedule's history. The 
 so a large change neither holds up other schedules nor is lost with the leader.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ A schedule that fires or changes while the clock is ahead stores a next time fro
 been corrected, the schedule would be silent until then.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Evaluate cron expressions with cronsim, which handles daylight saving changes as Debian's cron does."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError

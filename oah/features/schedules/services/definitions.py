@@ -1,7 +1,5 @@
 """Create, update and manually trigger schedules. Definitions are validated when they are saved."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace

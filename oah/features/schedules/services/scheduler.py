@@ -4,8 +4,6 @@ One transaction creates the run and advances the schedule, so a fire time never 
 leaders.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Store cron schedule definitions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from typing import Any

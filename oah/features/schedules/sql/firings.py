@@ -1,7 +1,5 @@
 """Fire schedules, writing each run and its firing record in one transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime

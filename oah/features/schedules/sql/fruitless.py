@@ -1,7 +1,5 @@
 """Find the schedules whose latest firings have produced no run."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

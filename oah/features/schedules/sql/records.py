@@ -4,8 +4,6 @@ Only the database clock determines what is due, so controller clock skew has no 
 and any new session, inserts a firing keyed by schedule and fire time, and advances the schedule by compare-and-set.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Show the parts of an agent's answer that came before its last message."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from oah.core.parsing.forge_text import defuse

@@ -5,8 +5,6 @@ change of leader. It starts once the commit has rested and nothing else is to be
 it like a requested review.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime, timedelta

@@ -4,8 +4,6 @@ A writer's last `/oah base BRANCH` comes first, and then the issue's branch fiel
 so another base needs another session. Once there is a pull request, its base on the forge decides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

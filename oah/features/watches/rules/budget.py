@@ -10,8 +10,6 @@ requests on GitLab. On Gitea, which has no quota, it costs two requests and two 
 Short runs cost more quota per hour than long ones, because each run updates two statuses and posts a reply.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from enum import IntEnum

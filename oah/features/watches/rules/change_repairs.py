@@ -1,7 +1,5 @@
 """Decide how a watch continues a pull request that a change has opened, and when it waits for a hold."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any

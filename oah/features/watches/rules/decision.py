@@ -20,8 +20,6 @@ Each run's metadata records the texts that it has sent. Only a completed run cou
 safer than losing it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import timedelta

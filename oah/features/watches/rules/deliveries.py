@@ -3,8 +3,6 @@
 A delivery only decides what is read sooner. Nothing in it is believed, so an unknown form costs only time.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass

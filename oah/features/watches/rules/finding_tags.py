@@ -1,7 +1,5 @@
 """Read the tags in a reviewing agent's reply. Models vary the format, so it is read leniently."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A forge may accept a place that is not in the diff and then hide the comment, or
 place is therefore checked against the diff of the reviewed commit.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Let a writer release the work on an outsider's issue that changes sensitive files."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from oah.features.watches.model import Unfinished

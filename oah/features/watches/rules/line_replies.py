@@ -1,7 +1,5 @@
 """Let the agent answer each line comment in its own review thread."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import replace

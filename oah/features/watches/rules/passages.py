@@ -4,8 +4,6 @@ A *passage* is one such text: a description or a comment. Writers' texts are pas
 replies. An outsider's text is one only in the form that a writer saw when asking for work on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime

@@ -3,8 +3,6 @@
 The prompt has the requests and every passage that the conversation has not received. `THREAD_FILE` has all passages.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterator, Mapping, Sequence

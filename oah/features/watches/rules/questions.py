@@ -3,8 +3,6 @@
 An answer counts only if its author can have seen exactly what it approves.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from oah.core.model.forges.forge import Comment, Item

@@ -5,8 +5,6 @@ session, its linked thread or its pull request's summary differs from that recor
 leader does not read every item again.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Find the issues that the writers' texts refer to, in the same repository and in others."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 

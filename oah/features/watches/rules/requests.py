@@ -3,8 +3,6 @@
 A *writer* is a person who may instruct the agent. Only a writer's label, comment or review counts as a request.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace

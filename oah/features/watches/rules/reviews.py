@@ -4,8 +4,6 @@ A review runs in a session of its own, which starts from the pull request's bran
 does not publish, and the session is then closed. No later request can therefore push the files that it leaves.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from oah.core.model.forges.forge import Comment

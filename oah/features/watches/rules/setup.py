@@ -1,7 +1,5 @@
 """Check the options of a watched repository, and the signature of its webhook."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Collection, Mapping

@@ -4,8 +4,6 @@ A command takes effect through an *order*, which is saved in the same write that
 names its run, so a leader that repeats it after a crash cannot affect a later run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Write OAH's comments on the issues and pull requests of a watched repository."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The input and the possible results of a decision about one issue or pull request."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -1,7 +1,5 @@
 """Connect to the forge of a stored repository."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Gather the texts, attachments and logs for one run. The agent has no token with which to fetch them itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Keep a watch's runs on a change's pull request within the change's rules."""
 
-from __future__ import annotations
-
 from oah.core.model.changes.change import ChangeMark, MemberKey, RepairRules, add_mark, identify_member, read_mark
 from oah.core.model.providers.usage import sum_usage
 from oah.core.model.runs.run import RunStatus

@@ -3,8 +3,6 @@
 The repository's definition is stored by an earlier request, so it stays changed even if its watch is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Describe the sessions and runs of watched repositories."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Report the state, the delay and the remaining quota of watched repositories."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Keep what earlier polls of a watch have learned. Losing it only costs requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Gather the facts that the policy needs about one item, with as few requests as possible."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterable, Sequence

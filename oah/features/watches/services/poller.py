@@ -12,8 +12,6 @@ Requests are sent one at a time, so each pass divides its time between four kind
 A long queue of one kind therefore delays a `/oah stop` by seconds, and no kind starves.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Build the sessions that a watch starts."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from oah.core.model.forges.forge import Item

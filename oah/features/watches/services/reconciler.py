@@ -3,8 +3,6 @@
 `oah/features/watches/rules/decision.py` explains why this is safe to interrupt, to repeat and to run twice at once.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

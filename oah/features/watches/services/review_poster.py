@@ -1,7 +1,5 @@
 """Post a review with its findings on the diff, or as one comment if that is not possible."""
 
-from __future__ import annotations
-
 import logging
 
 from oah.core.model.forges.forge import Item

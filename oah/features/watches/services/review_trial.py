@@ -1,7 +1,5 @@
 """Review a pull request of a watched repository without posting anything, so that a team can try its rules."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Start, steer and close the sessions of watched repositories."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Tell a request that keeps failing from an outage, so that it cannot hold up its issue or pull request for ever."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Read one watched repository: its changes in a poll, and its checks and conflicts in a recheck."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Store watches and the results of their polls."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from datetime import datetime
 from typing import Any

@@ -4,8 +4,6 @@ Each write is a compare-and-set on the thread's version. A run that a thread sta
 transaction.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import asdict, replace

@@ -1,7 +1,5 @@
 """Append-only audit log. Each entry is written in the same transaction as the action it records."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Port for the console's sign-in codes and browser tokens."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Protocol
 

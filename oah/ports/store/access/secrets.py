@@ -1,7 +1,5 @@
 """Storage of encrypted workspace secrets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime

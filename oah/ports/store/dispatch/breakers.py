@@ -1,7 +1,5 @@
 """Store interface for circuit breakers. `AttemptStore.start` applies the open ones."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Protocol

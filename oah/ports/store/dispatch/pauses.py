@@ -1,7 +1,5 @@
 """Store interface for pauses and concurrency caps. Workspace caps are stored on the workspace itself."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Store interface for the evidence about suspects. See `oah.core.policy.recovery.suspects`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Protocol

@@ -4,8 +4,6 @@ Each command is a SQL row delivered once; the broker only prompts the worker to 
 targets one attempt. Its result is stored with the command and reported as a run event.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Store interface for cordons that survive worker restarts, keyed by host and worker name."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Store interface for rolling restarts. One row holds all of a rollout's state, so any leader can resume it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol

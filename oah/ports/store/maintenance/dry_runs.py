@@ -1,7 +1,5 @@
 """Store interface for dry runs, which let a later request act on exactly the items that a person has seen."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta

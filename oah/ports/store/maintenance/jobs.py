@@ -4,8 +4,6 @@ The SQL row is the source of truth for a job's arguments, progress and holder. T
 row ID. It may lose entries, which the leader enqueues again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

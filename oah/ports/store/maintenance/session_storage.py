@@ -1,7 +1,5 @@
 """Store interface for finding the sessions that take up storage, and for closing idle ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import Protocol

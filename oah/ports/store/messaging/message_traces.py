@@ -1,7 +1,5 @@
 """Store interface for tracing a message's delivery history."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime

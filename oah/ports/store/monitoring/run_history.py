@@ -1,7 +1,5 @@
 """Interface for reading finished runs in the order in which they ended."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import NamedTuple, Protocol
 

@@ -1,7 +1,5 @@
 """Store interface for exact statistics on active and recovered runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Totals that outlive processes and retention."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Store interface for explaining why runs are waiting and for finding stuck work."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Store interface for cancelling many runs at once."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

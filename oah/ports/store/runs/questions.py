@@ -5,8 +5,6 @@ A question is an open `wait` step in `run_steps`, identified by run and step num
 A run that sleeps has neither an agent nor an owner; see `oah.adapters.sql.runs.sleep`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Store interface for the text that is sent into a model's turn."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Protocol
 

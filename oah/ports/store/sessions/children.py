@@ -1,7 +1,5 @@
 """Store interface for child sessions and for propagating cancellation to child runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol

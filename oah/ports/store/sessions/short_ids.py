@@ -1,7 +1,5 @@
 """Port for finding objects by part of their ID."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Test persistent worker cordons, which are keyed by host and name."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Test stored pauses and caps and their effect on queued runs."""
 
-from __future__ import annotations
-
 import pytest
 
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE

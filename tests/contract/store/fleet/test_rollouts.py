@@ -1,7 +1,5 @@
 """Test stored rollouts: one open per pool, updated by compare-and-set atomically with their commands."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

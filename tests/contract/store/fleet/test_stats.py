@@ -1,7 +1,5 @@
 """Test the run counts that the autoscaler polls."""
 
-from __future__ import annotations
-
 from oah.core.model.dispatch.lane import Lane
 from oah.ports.store.monitoring.stats import LaneRunCounts
 from tests.support.harnesses.store_driver import StoreDriver

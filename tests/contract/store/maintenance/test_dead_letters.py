@@ -1,7 +1,5 @@
 """Test dead letter creation, eviction, purging and idempotent redrive."""
 
-from __future__ import annotations
-
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Test retention: only finished data is pruned, in batches, children first, without gaps in event numbers."""
 
-from __future__ import annotations
-
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Test message delivery to agents on every database."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

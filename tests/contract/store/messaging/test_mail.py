@@ -1,7 +1,5 @@
 """Test mailbox naming, ordering, expiry, limits and deduplication on both databases."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

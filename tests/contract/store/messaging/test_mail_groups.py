@@ -1,7 +1,5 @@
 """Test queue groups: each message is leased to one member and redelivered if the lease is lost."""
 
-from __future__ import annotations
-
 import base64
 from collections import Counter
 from collections.abc import Sequence

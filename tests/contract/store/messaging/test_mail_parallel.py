@@ -1,7 +1,5 @@
 """Test that concurrent mailbox clients lose, duplicate and reorder no messages."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections import defaultdict

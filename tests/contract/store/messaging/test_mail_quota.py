@@ -1,7 +1,5 @@
 """Test the per-workspace mailbox quota under expiry, deletion and concurrency."""
 
-from __future__ import annotations
-
 import random
 from concurrent.futures import ThreadPoolExecutor
 

@@ -1,7 +1,5 @@
 """Test the `on_busy` policies: enqueue, reject, interrupt, rollback and steer."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Test cancellation records and cascading to child runs."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

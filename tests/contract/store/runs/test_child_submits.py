@@ -1,7 +1,5 @@
 """Test fencing and limits for child runs and sessions created by agents."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Test parking a parent run until its last child has ended."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

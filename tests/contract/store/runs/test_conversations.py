@@ -1,7 +1,5 @@
 """Test fenced recording of an agent's conversation reference and home."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 from oah.core.model.providers.usage import UNKNOWN_USAGE, Usage

@@ -1,7 +1,5 @@
 """Test session worktrees, home retention and host binding in SQL."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path

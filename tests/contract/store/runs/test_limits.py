@@ -1,7 +1,5 @@
 """Test timeouts of queued runs and steps, and fenced reports from inside a run."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any

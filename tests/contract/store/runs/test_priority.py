@@ -1,7 +1,5 @@
 """Test that the store passes run priorities to the broker."""
 
-from __future__ import annotations
-
 from oah.core.model.ids import RunId, SessionId
 from oah.services.dispatch.relay import build_enqueue_entry
 from tests.support.harnesses.store_driver import EPOCH, StoreDriver, accepted

@@ -1,7 +1,5 @@
 """Test questions: a run waits without a slot, is answered once, and resumes under its fence."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Test the queries that feed the broker: queued sessions, undispatched runs and due runs."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.core.model.ids import EpochId, RunId, SessionId, WorkspaceId

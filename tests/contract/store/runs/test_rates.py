@@ -1,7 +1,5 @@
 """Test per-workspace submit rate limits on every database."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Test liveness marks and recovery: marked owners are kept, and orphaned runs are recovered once."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

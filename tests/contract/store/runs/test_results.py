@@ -1,7 +1,5 @@
 """Test the storage of usage, budgets, agent steps and uploads."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import replace
 from datetime import date, timedelta

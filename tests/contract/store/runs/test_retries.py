@@ -1,7 +1,5 @@
 """Test retries, which end an attempt and requeue the run in one fenced transaction."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Test fencing and results of settle, release and output."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Test that start picks the first eligible run and allows one active run per session."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress

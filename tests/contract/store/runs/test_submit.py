@@ -1,7 +1,5 @@
 """Test submit durability, ordering, events, limits, idempotency and per-item results."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Test wait reasons and the diagnosis of stuck runs on every database."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

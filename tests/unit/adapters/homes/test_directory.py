@@ -1,7 +1,5 @@
 """Tests for placing, archiving and safely restoring session homes."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor

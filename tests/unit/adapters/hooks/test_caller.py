@@ -1,7 +1,5 @@
 """Tests for parsing and executing command and HTTP hooks."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping
 from datetime import timedelta

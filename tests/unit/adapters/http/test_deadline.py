@@ -1,7 +1,5 @@
 """Tests for sharing one request deadline across a server's addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any

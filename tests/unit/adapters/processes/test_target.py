@@ -1,7 +1,5 @@
 """Tests for scaling local worker processes through a roster file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

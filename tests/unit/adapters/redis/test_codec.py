@@ -1,7 +1,5 @@
 """Test the encoding of IDs and durations for Redis."""
 
-from __future__ import annotations
-
 import pytest
 
 from oah.adapters.redis.codec import as_ms, chunks, from_ms, maybe_from_ms

@@ -1,7 +1,5 @@
 """Test the translation of the Redis client's errors."""
 
-from __future__ import annotations
-
 import pytest
 from redis import exceptions as foreign
 from redis._parsers import BaseParser

@@ -1,7 +1,5 @@
 """Test how Redis URLs are validated and opened."""
 
-from __future__ import annotations
-
 import pytest
 
 from oah.adapters.redis.factory import open_broker

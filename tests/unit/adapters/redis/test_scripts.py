@@ -1,7 +1,5 @@
 """Tests for the Lua loader: headers, named arguments, libraries and server variants."""
 
-from __future__ import annotations
-
 import pytest
 
 from oah.adapters.redis import keys, scripts

@@ -1,7 +1,5 @@
 """Test the conversion of timestamps at the database boundary."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, timezone
 
 from hypothesis import given

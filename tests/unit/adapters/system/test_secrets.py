@@ -1,7 +1,5 @@
 """Tests for resolving worker secrets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for keyboard takeover and key routing in writable terminal views."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Tests for mailbox subscriptions: shared queries, wakeups and delivery order."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Tests for deriving mailbox rules from settings."""
 
-from __future__ import annotations
-
 from dataclasses import fields
 
 from oah.bootstrap.messaging.mailboxes import build_mailbox_rules

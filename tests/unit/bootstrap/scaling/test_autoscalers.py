@@ -1,7 +1,5 @@
 """Tests for deriving scaling rules and targets from settings."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for the lock that allows one `oah up` per data directory."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Tests for local worker counts and roster-driven scaling."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for the gateway's tracking of lease holders."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import wait
 from typing import Any, cast

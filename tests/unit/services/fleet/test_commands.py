@@ -1,7 +1,5 @@
 """Tests for resolving worker names and sending worker commands."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

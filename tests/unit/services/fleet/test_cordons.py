@@ -1,7 +1,5 @@
 """Tests for cordons on absent and restarted workers."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

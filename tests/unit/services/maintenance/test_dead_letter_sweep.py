@@ -1,7 +1,5 @@
 """Tests for the leader's eviction of excess dead letters."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

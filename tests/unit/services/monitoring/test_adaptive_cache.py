@@ -1,7 +1,5 @@
 """Tests for caching slow counts."""
 
-from __future__ import annotations
-
 import pytest
 
 from oah.errors import Unavailable

@@ -1,7 +1,5 @@
 """Tests for pool scaling signals and their reliability."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any

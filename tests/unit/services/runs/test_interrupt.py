@@ -1,7 +1,5 @@
 """Check that an interrupting submit does not wait for Redis after its commit."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for reporting whether input reached a waiting run."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

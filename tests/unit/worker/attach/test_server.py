@@ -1,7 +1,5 @@
 """Tests for binding a worker's private endpoint."""
 
-from __future__ import annotations
-
 import socket
 import threading
 

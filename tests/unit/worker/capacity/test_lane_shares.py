@@ -1,7 +1,5 @@
 """Tests for the slot weights of a worker's lanes."""
 
-from __future__ import annotations
-
 from oah.core.model.dispatch.lane import Lane
 from oah.core.policy.dispatch.heavy_runs import HeavyWait
 from oah.worker.capacity.lane_shares import LaneShares

@@ -1,7 +1,5 @@
 """Tests for growing and shrinking a worker's slots with demand and resource pressure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace

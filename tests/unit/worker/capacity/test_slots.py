@@ -1,7 +1,5 @@
 """Tests for resizable, weighted worker slots."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Tests for slot lending by runs that wait for their children."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import replace
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Tests for persistent and per-process worker cordons."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta

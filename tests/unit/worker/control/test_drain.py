@@ -1,7 +1,5 @@
 """Tests for drain deadlines and the outcome of unfinished runs."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import timedelta
 

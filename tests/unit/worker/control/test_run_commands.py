@@ -1,7 +1,5 @@
 """Tests for steer, input, kill and close commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from types import SimpleNamespace

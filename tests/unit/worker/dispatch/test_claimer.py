@@ -1,7 +1,5 @@
 """Tests for claiming and releasing sessions, including warm and weighted agents."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta

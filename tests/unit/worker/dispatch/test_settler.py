@@ -1,7 +1,5 @@
 """Check that settling preserves outcomes through SQL, Redis and disk failures."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.adapters.prometheus.telemetry import PrometheusTelemetry

@@ -1,7 +1,5 @@
 """Tests for a worker's recent queue wait statistics."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.core.policy.monitoring.quantiles import bucket_index

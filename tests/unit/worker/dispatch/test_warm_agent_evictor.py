@@ -1,7 +1,5 @@
 """Tests for session affinity to the worker with the warm agent."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for a worker's hook dispatch, failure notices and overflow handling."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Tests for delivering messages to an agent and recording the outcome."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for retry planning and session placement after a failed attempt."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

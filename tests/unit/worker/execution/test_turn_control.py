@@ -1,7 +1,5 @@
 """Tests for stop requests and idle detection during a turn."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for lease renewal frequency and SQL liveness marks."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any

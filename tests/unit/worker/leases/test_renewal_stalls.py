@@ -1,7 +1,5 @@
 """Tests for detecting an unresponsive PTY host or main loop."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from oah.worker.leases.renewal import HealthMonitor

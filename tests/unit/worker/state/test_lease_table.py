@@ -1,7 +1,5 @@
 """Tests for the worker's lease table: renewals, marks and deadlines."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

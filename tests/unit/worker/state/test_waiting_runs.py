@@ -1,7 +1,5 @@
 """Tests for parking, resuming and ending runs that wait for an answer."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any

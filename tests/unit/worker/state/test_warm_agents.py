@@ -1,7 +1,5 @@
 """Tests for caching and evicting warm agents."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 

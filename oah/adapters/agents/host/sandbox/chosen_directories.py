@@ -5,8 +5,6 @@ a link to it at any time. The worker therefore never opens one itself. A `file_s
 session's sandbox and with a deadline.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import select

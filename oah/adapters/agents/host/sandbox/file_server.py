@@ -10,8 +10,6 @@ a second descriptor.
 The operations of this module follow links, so they must run only here.
 """
 
-from __future__ import annotations
-
 import errno
 import marshal
 import os

@@ -4,8 +4,6 @@ Landlock can only grant access to whole trees. To hide a path, everything beside
 The ancestors themselves therefore accept no new entries. Listing directories is not restricted.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 import struct

@@ -1,7 +1,5 @@
 """Try the system calls with which an agent program builds its own sandbox inside OAH's."""
 
-from __future__ import annotations
-
 import os
 
 from oah.adapters.agents.host.libc import call

@@ -1,7 +1,5 @@
 """Move the calling process into an empty network namespace, and hand its listening sockets to the PTY host."""
 
-from __future__ import annotations
-
 import fcntl
 import struct
 

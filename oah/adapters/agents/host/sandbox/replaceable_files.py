@@ -7,8 +7,6 @@ program must create entries itself. The file is then *exposed*, and only the fil
 Either way, a sandbox is outdated once such a file, or an entry beside a sealed one, has changed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress

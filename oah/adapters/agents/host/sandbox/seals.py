@@ -4,8 +4,6 @@ A read-only file system covers such a directory, and each other entry is mounted
 Regular files do not: a mount keeps its file after another program has replaced it, so a write to it could vanish.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 

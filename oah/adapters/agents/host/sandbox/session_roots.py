@@ -14,8 +14,6 @@ downgrade. Two other designs were rejected. If seccomp intercepts the calls, a s
 A sandbox with only Landlock forbids the mounts that an agent's own sandbox needs.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -4,8 +4,6 @@ Root's files belong to `nobody` there, and the client refuses to include a confi
 included file is therefore covered with a copy that the user owns.
 """
 
-from __future__ import annotations
-
 import os
 
 from oah.adapters.agents.host.libc import call

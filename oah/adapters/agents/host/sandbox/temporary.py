@@ -1,7 +1,5 @@
 """Give a sandbox its session's own temporary directories. The process must have its own mount namespace."""
 
-from __future__ import annotations
-
 import os
 
 from oah.adapters.agents.host.libc import call

@@ -4,8 +4,6 @@ Their caller has compared the resolved `root` with OAH's own directories, which 
 a sandbox. Each operation therefore refuses a root that has become a link since.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Refuse releases before 0.12.0, and drop the column and the table that only they used."""
 
-from __future__ import annotations
-
 from alembic import op
 
 revision = "0042"

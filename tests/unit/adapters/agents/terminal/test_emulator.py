@@ -1,7 +1,5 @@
 """Tests for terminal screen emulation and its resource bounds."""
 
-from __future__ import annotations
-
 import resource
 
 import pytest

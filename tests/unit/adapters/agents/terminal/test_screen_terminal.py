@@ -1,7 +1,5 @@
 """Check that quiet time excludes rendering time and scheduling delays."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any, cast
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Test the translation of the database drivers' errors."""
 
-from __future__ import annotations
-
 import sqlite3
 
 import psycopg

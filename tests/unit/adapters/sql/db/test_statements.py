@@ -1,7 +1,5 @@
 """Test the helpers of SQL statements."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from oah.adapters.sql.db.statements import remaining_hold_time

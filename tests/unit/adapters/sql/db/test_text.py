@@ -1,7 +1,5 @@
 """Test how text is made storable at the database boundary."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

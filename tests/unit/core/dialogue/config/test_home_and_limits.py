@@ -1,7 +1,5 @@
 """Tests for a profile's home settings and resource limits."""
 
-from __future__ import annotations
-
 import pytest
 
 from oah.core.dialogue.config.home_and_limits import parse_home_rules, parse_resource_limits

@@ -1,7 +1,5 @@
 """Tests for parsing and validating screen profiles."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Tests for sanitizing, typing, submitting and verifying terminal input."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import timedelta
 from typing import cast

@@ -1,7 +1,5 @@
 """Tests for the sender header prepended to messages delivered to agents."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Tests for classifying a screen as ready, working, asking, blocked or unrecognised."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import timedelta
 

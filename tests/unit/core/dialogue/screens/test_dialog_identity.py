@@ -1,7 +1,5 @@
 """Tests for dialog identity, which ignores timers, spinners and the selection marker."""
 
-from __future__ import annotations
-
 import dataclasses
 import tomllib
 from datetime import timedelta

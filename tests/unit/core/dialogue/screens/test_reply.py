@@ -1,7 +1,5 @@
 """Tests for extracting and streaming a reply from the screen."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,7 +1,5 @@
 """Tests for parsing terminal output into text, mode changes and queries."""
 
-from __future__ import annotations
-
 import itertools
 import re
 

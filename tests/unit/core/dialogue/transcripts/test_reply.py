@@ -1,7 +1,5 @@
 """Tests for recovering a truncated reply from the agent's own conversation log."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for validating and repairing the conversation log of a killed agent."""
 
-from __future__ import annotations
-
 import json
 import random
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for submit rate limiting."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Tests for rolling restarts: batching, health checks, registry outages and aborts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta

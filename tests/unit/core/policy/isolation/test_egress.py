@@ -1,7 +1,5 @@
 """Tests for SSRF protection of outbound URLs and addresses."""
 
-from __future__ import annotations
-
 import ipaddress
 from ipaddress import IPv4Address, IPv6Address
 

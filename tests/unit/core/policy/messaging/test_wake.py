@@ -1,7 +1,5 @@
 """Tests for deciding whether pending messages wake an agent."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for duration quantiles from mergeable histograms."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from datetime import timedelta

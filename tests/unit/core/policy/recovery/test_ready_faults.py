@@ -1,7 +1,5 @@
 """Tests for classifying session inconsistencies between SQL and Redis."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -4,8 +4,6 @@ A poison run crashes its worker and interrupts every run on it. Hypothesis choos
 recovery policy makes the decisions.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from datetime import timedelta

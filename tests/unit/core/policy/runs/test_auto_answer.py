@@ -1,7 +1,5 @@
 """Tests for rules that answer agent dialogs automatically."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for limits and permissions on child runs."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """Tests for retry eligibility, backoff and option precedence."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Tests for selecting workers to remove when scaling down."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any

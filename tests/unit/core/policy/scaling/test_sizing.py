@@ -1,7 +1,5 @@
 """Tests for the autoscaling policy: bounds, monotonicity, convergence and unreliable signals."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import timedelta
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Tests for webhook subscriptions and delivery retries."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for webhook signatures, including the Standard Webhooks test vector."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for cron fire times, misfires and overlap policies."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 

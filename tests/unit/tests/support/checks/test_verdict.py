@@ -1,7 +1,5 @@
 """Check that the history validator detects each violation injected into a valid history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 
