@@ -15,6 +15,7 @@ from oah.runtime.gc_tuning import freeze_gc, pause_gc
 from oah.runtime.group import ComponentGroup
 from oah.settings import Settings
 from oah.worker.identity import is_ready
+lazy from oah.bootstrap.session_worker import SessionWorker
 
 _POLL = timedelta(milliseconds=10)
 _START_SECONDS = 120
@@ -58,8 +59,6 @@ class EmbeddedServer:
 
     def _start_worker(self) -> None:
         with pause_gc():
-            from oah.bootstrap.session_worker import SessionWorker
-
             worker = SessionWorker(
                 self._resources,
                 self._name,

@@ -18,6 +18,7 @@ from oah.runtime.gc_tuning import freeze_gc
 from oah.runtime.group import ComponentGroup
 from oah.runtime.process import serve
 from oah.settings import Settings
+lazy from oah.bootstrap.gateway import build_gateway_service
 
 
 def run_server(settings: Settings, *, gateway: bool) -> int:
@@ -40,6 +41,4 @@ def run_server(settings: Settings, *, gateway: bool) -> int:
 
 def _build_gateway(resources: ProcessResources) -> Sequence[Component]:
     """Load the gateway only if it is used. A private server has none, and its first prompt waits for every import."""
-    from oah.bootstrap.gateway import build_gateway_service
-
     return build_gateway_service(resources)

@@ -23,7 +23,7 @@ def build_trace_exporter(settings: TracingSettings, store: Store) -> TraceExport
     if os.environ.get("OTEL_SDK_DISABLED", "").lower() == "true" or not (settings.endpoint or _has_standard_endpoint()):
         return None
     try:
-        from oah.adapters.otel.sink import OtlpSink
+        from oah.adapters.otel.sink import OtlpSink  # noqa: PLC0415 - may be missing
     except ModuleNotFoundError as error:
         if settings.endpoint is None:  # A platform may set the standard variables for every process.
             log.warning("OTEL_EXPORTER_OTLP_ENDPOINT has no effect without the otel extra")

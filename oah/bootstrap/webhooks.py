@@ -12,6 +12,7 @@ from oah.resources.process import ProcessResources
 from oah.services.webhooks.deliver import DeliverWebhook
 from oah.services.webhooks.endpoints import Limits
 from oah.settings import Settings
+lazy from oah.adapters.http.sender import HttpCoreSender
 
 
 class _LazySender:
@@ -22,8 +23,6 @@ class _LazySender:
 
     @cached_property
     def _sender(self) -> HttpSender:
-        from oah.adapters.http.sender import HttpCoreSender
-
         return HttpCoreSender(self._rules)
 
     def send(self, call: HttpRequest) -> HttpResponse | HttpFailure:

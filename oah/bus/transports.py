@@ -11,6 +11,8 @@ from oah.bus.brokers.rocketmq.url import ROCKETMQ_SCHEMES, RocketMqUrl
 from oah.bus.brokers.transport import DEFAULT_STREAM_LIMITS, BusTransport, StreamLimits
 from oah.errors import InvalidRequest
 from oah.ports.broker.protocol import BrokerOptions
+lazy from oah.bus.brokers.nats.bus import NatsBusTransport  # an optional dependency
+lazy from oah.bus.brokers.rocketmq.bus import RocketMqBusTransport  # an optional dependency
 
 _NATS_SCHEMES = ("nats", "tls")
 _REDIS_SCHEMES = ("redis", "rediss", "unix", "redis+sentinel", "rediss+sentinel")
@@ -37,12 +39,8 @@ def open_transport(url: str, limits: StreamLimits = DEFAULT_STREAM_LIMITS) -> Bu
     """Create a transport that connects on first use. Raises InvalidRequest."""
     scheme = validate_bus_url(url)
     if scheme in ROCKETMQ_SCHEMES:
-        from oah.bus.brokers.rocketmq.bus import RocketMqBusTransport  # noqa: PLC0415 - an optional dependency
-
         return RocketMqBusTransport(url)
     if scheme in _NATS_SCHEMES:
-        from oah.bus.brokers.nats.bus import NatsBusTransport  # noqa: PLC0415 - an optional dependency
-
         return NatsBusTransport(url, limits)
     address, _, query = url.partition("?")
     options = dict(parse_qsl(query))

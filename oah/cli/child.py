@@ -10,6 +10,8 @@ import sys
 import threading
 
 from oah.cli.commands.serve import SUPERVISED, server_run, worker_run
+lazy from oah.cli.main import oah
+lazy from oah.cli.session_worker import session_worker_run
 
 
 def _end_with_parent(fd: int) -> None:
@@ -23,8 +25,6 @@ def main() -> None:
     # Subprocesses must not inherit the pipe.
     os.set_inheritable(fd, False)  # noqa: FBT003  # the standard library takes it by position
     if sys.argv[2] == "session-worker":  # It reads the pipe itself.
-        from oah.cli.session_worker import session_worker_run
-
         session_worker_run.main(args=[sys.argv[3], str(fd)], prog_name="oah worker run")
     threading.Thread(target=_end_with_parent, args=(fd,), name="parent-watch", daemon=True).start()
     # The long-lived children of `oah up` save memory by not loading the whole command tree.
@@ -34,8 +34,6 @@ def main() -> None:
         case ["worker", "run", "--name", name]:
             worker_run.main(args=["--name", name], prog_name="oah worker run", obj=SUPERVISED)
         case words:
-            from oah.cli.main import oah
-
             oah.main(args=words, prog_name="oah")
 
 

@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterator, Mapping
 from functools import reduce
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -17,9 +17,8 @@ from oah.cli.server_access.connection import load_client_settings
 from oah.core.parsing.masking import MASK, mask_text, mask_url
 from oah.errors import InvalidRequest
 from oah.files.checkouts import INSIDE
-
-if TYPE_CHECKING:
-    from oah.settings import Settings
+lazy from oah.settings import Settings
+lazy from oah.settings.sources import PREFIX, env_name, find_ignored, read_sources, setting_paths
 
 
 @click.group()
@@ -56,9 +55,6 @@ def show(*, as_json: bool) -> None:
 
 def find_ignored_settings() -> dict[str, str]:
     """Return a warning for each setting that has no effect, including those in a `.env` file that was not loaded."""
-    from oah.settings import Settings
-    from oah.settings.sources import PREFIX, find_ignored
-
     ignored = find_ignored(Settings)
     with contextlib.suppress(OSError, InvalidRequest):
         names = parse_env_file(read_file(".env"), source=".env") if Path(".env").is_file() else {}
@@ -68,8 +64,6 @@ def find_ignored_settings() -> dict[str, str]:
 
 
 def _describe_settings(settings: Settings) -> Iterator[dict[str, object]]:
-    from oah.settings.sources import env_name, read_sources, setting_paths
-
     sources, values = read_sources(type(settings)), settings.model_dump(exclude_none=True)
     for path in setting_paths(type(settings)):
         section = reduce(lambda table, name: table[name], path[:-1], values)

@@ -10,7 +10,7 @@ import sys
 import warnings
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -27,10 +27,8 @@ from oah.errors import (
     Unauthorized,
     Unavailable,
 )
-
-if TYPE_CHECKING:
-    from oah.core import documents
-    from oah.core.documents.results import RunReport
+lazy from oah.core import documents
+lazy from oah.core.documents.results import RunReport
 
 _DASHED_TEXT = re.compile(r"-[^\s=]*\s")
 """A text such as a Markdown list, which click takes for an option."""

@@ -5,7 +5,8 @@ Commands import the client, settings and adapters only when they run, to keep `o
 
 import os
 import sys
-from typing import TYPE_CHECKING, cast
+from types import ModuleType
+from typing import cast
 
 import click
 
@@ -20,11 +21,8 @@ from oah.cli.server_access.connection import Connection, is_inside_run
 from oah.cli.unnamed_settings import warn_of_unnamed_file
 from oah.runtime.gc_tuning import tune_gc_for_command
 from oah.runtime.run_variables import read_run_variables
-
-if TYPE_CHECKING:
-    from types import ModuleType
-
-    from oah.client import Client
+lazy from oah.cli.commands.start.private_server import start_for_command
+lazy from oah.client import Client
 
 COMMAND_GROUPS = {
     "Get started": "exec session run console top secret repo up down doctor",
@@ -87,8 +85,6 @@ def oah(ctx: click.Context, /, *, url: str | None) -> None:
 
 
 def _start_private_server(connection: Connection) -> Client | None:
-    from oah.cli.commands.start.private_server import start_for_command
-
     return start_for_command(connection)
 
 

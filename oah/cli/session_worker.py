@@ -15,6 +15,11 @@ from oah.cli.server_access.connection import load_settings
 from oah.cli.supervisor.control import request_caller_keys
 from oah.core.model.fleet.served_work import ServedWork
 from oah.runtime.gc_tuning import pause_gc
+lazy from oah.bootstrap.session_worker import SessionWorker
+lazy from oah.bootstrap.startup import build_startup_gate
+lazy from oah.resources.process import open_resources, run_process
+lazy from oah.runtime.group import ComponentGroup
+lazy from oah.worker.control.drain import resolve_shutdown_grace
 
 
 @click.command(cls=ServeCommand)
@@ -24,12 +29,6 @@ from oah.runtime.gc_tuning import pause_gc
 def session_worker_run(ctx: click.Context, /, name: str, lifeline: int) -> None:
     """Serve the pools that the parent names on its pipe, until it closes the pipe."""
     with pause_gc():
-        from oah.bootstrap.session_worker import SessionWorker
-        from oah.bootstrap.startup import build_startup_gate
-        from oah.resources.process import open_resources, run_process
-        from oah.runtime.group import ComponentGroup
-        from oah.worker.control.drain import resolve_shutdown_grace
-
         settings = load_settings()
         resources = open_resources(settings, process="worker")
         worker = SessionWorker(

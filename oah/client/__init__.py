@@ -4,8 +4,6 @@ Start with `Client` or `AsyncClient`. Methods return dicts whose types are in `d
 `oah.errors`. Submits always carry an idempotency key, so automatic retries cannot duplicate a run.
 """
 
-from typing import TYPE_CHECKING
-
 from oah.client.callbacks import Refusal, ask_in_terminal
 from oah.client.client import Client, Event, SubmitItem
 from oah.client.keyed_session import KeyedSession
@@ -14,19 +12,7 @@ from oah.client.transport import ApiWarning
 from oah.client.webhooks import verify_webhook
 from oah.core import documents
 from oah.core.documents import events
-
-if TYPE_CHECKING:
-    from oah.client.async_client import AsyncClient
-else:
-
-    def __getattr__(name: str) -> object:
-        """Load `AsyncClient` on first use, so that synchronous programs do not import asyncio."""
-        if name != "AsyncClient":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from oah.client.async_client import AsyncClient  # noqa: PLC0415
-
-        return AsyncClient
-
+lazy from oah.client.async_client import AsyncClient  # Synchronous programs need no asyncio.
 
 __all__ = [
     "ApiWarning",

@@ -7,17 +7,15 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Iterator
 from contextlib import contextmanager
 from ssl import SSLContext
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import httpx
+lazy from websockets.asyncio.client import ClientConnection, connect  # Most programs never attach.
 
 from oah.client.bridge import await_, run_bridged
 from oah.client.connections import Connect, ConnectionPool, Pools, SharedTransport, list_proxies_with_tls
 from oah.client.patience import TIMEOUT_MESSAGE
 from oah.client.transport import Transport, WebSocket
-
-if TYPE_CHECKING:
-    from websockets.asyncio.client import ClientConnection
 
 
 class AsyncTransport(Transport):
@@ -47,8 +45,6 @@ class AsyncTransport(Transport):
     @contextmanager
     def open_websocket(self, url: str, **options: Any) -> Iterator[WebSocket]:
         """Connect to a WebSocket."""
-        from websockets.asyncio.client import connect  # noqa: PLC0415 - slow, and most programs never attach
-
         connection = await_(connect(url, **options))
         try:
             yield _BridgedWebSocket(connection)

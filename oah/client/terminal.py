@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from types import TracebackType
 
 import httpx
+lazy from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidProxy, InvalidStatus
 
 from oah.client.base import ClientBase, omit_none, quote_id
 from oah.client.encoding import Ref
@@ -83,9 +84,6 @@ class Terminal:
     """A connection to a live terminal. Once it ends, `code` and `reason` hold the WebSocket close status."""
 
     def __init__(self, api: Transport, subject: str, *, write: bool, takeover: bool) -> None:
-        # Slow to import, and most commands never attach.
-        from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidProxy, InvalidStatus  # noqa: PLC0415
-
         self._closed_error = ConnectionClosed
         self.code: int | None = None
         self.reason = ""

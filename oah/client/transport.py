@@ -23,6 +23,7 @@ from typing import Any, Protocol, Self
 from uuid import UUID
 
 import httpx
+lazy from websockets.sync.client import connect  # Slow to import, and most commands never attach.
 
 from oah import __version__
 from oah.client.connections import Connect, Pools, ProcessPools, SharedTransport, list_proxies_with_tls
@@ -196,8 +197,6 @@ class Transport:
 
     def open_websocket(self, url: str, **options: Any) -> AbstractContextManager[WebSocket]:
         """Connect to a WebSocket."""
-        from websockets.sync.client import connect  # Slow to import, and most commands never attach.
-
         connection: AbstractContextManager[WebSocket] = connect(url, **options)
         return connection
 

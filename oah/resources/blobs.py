@@ -27,7 +27,7 @@ def open_blobs_at(address: str, store: Store) -> Blobs:
     except ValueError as error:
         raise InvalidRequest(f"invalid blob store: {error}") from error
     try:
-        from oah.adapters.blobs.s3 import S3Blobs
+        from oah.adapters.blobs.s3 import S3Blobs  # noqa: PLC0415 - may be missing
     except ModuleNotFoundError as error:
         raise InvalidRequest(
             f"OAH_BLOBS_URL=s3://… needs the package {error.name}",

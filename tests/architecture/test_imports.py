@@ -88,7 +88,7 @@ def test_imports_are_absolute_and_static() -> None:
     for path in python():
         for node in nodes(tree(path)):
             assert not (isinstance(node, ast.ImportFrom) and node.level), f"{name(path)}:{node.lineno} relative import"
-        by_name = re.search(r"\b(__import__|importlib\.import_module)\(", path.read_text()) is not None
+        by_name = re.search(r"\b(__import__|import_module)\(", path.read_text()) is not None
         assert by_name == (name(path) in BY_NAME), f"{name(path)} hides an import"
 
 
@@ -105,12 +105,24 @@ def test_core_uses_no_clock_or_io() -> None:
 def test_every_feature_is_wired() -> None:
     wiring = (PACKAGE / "bootstrap" / "features.py").read_text()
     for path in (PACKAGE / "features").glob("*/*.py"):
-        if path.stem in {"routes", "duties", "maintenance"}:
+        if path.stem in {"routes", "duties", "process", "maintenance"}:
             assert re.search(rf"oah\.features\.{path.parent.name}(\.| import ){path.stem}\b", wiring), name(path)
 
 
-def test_only_the_edges_import_inside_functions() -> None:
-    """Ruff refuses such an import unless its line has this exemption."""
-    edges = {"cli", "bootstrap", "adapters", "client", "bus"}
-    exempt = (path for path in (ROOT / "oah").rglob("*.py") if "PLC0415" in path.read_text(encoding="utf-8"))
-    assert [path for path in exempt if path.relative_to(ROOT).parts[1] not in edges] == []
+RESOLVE_LAZY_IMPORTS = """
+import importlib, sys, types
+
+for name in sys.argv[1:]:
+    for value in list(vars(importlib.import_module(name)).values()):
+        if isinstance(value, types.LazyImportType):
+            value.resolve()
+"""
+
+
+def test_every_lazy_import_resolves() -> None:
+    """A cycle or a name that is missing at run time would otherwise fail only at its first use."""
+    paths = (path for path in python() if re.search("^lazy ", path.read_text(), re.MULTILINE))
+    modules = [name(path).removesuffix(".py").removesuffix("/__init__").replace("/", ".") for path in paths]
+    assert "oah.bootstrap.features" in modules
+    done = subprocess.run([sys.executable, "-c", RESOLVE_LAZY_IMPORTS, *modules], cwd=ROOT, capture_output=True)
+    assert done.returncode == 0, done.stderr.decode()

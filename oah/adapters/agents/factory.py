@@ -2,7 +2,6 @@
 
 import shutil
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING
 
 from oah.adapters.agents.drivers.base import DriverContext
 from oah.adapters.agents.drivers.command import CommandAgent
@@ -14,31 +13,25 @@ from oah.core.policy.sessions.project_config import require_source
 from oah.errors import NotFound
 from oah.files.trees import discard
 from oah.ports.agent import AgentSpec
+lazy from oah.adapters.agents.direct.connect import connect
+lazy from oah.adapters.agents.drivers.screen import ScreenAgent  # loads the terminal emulator
+lazy from oah.adapters.agents.protocol.agent import ProtocolAgent  # only workers with such a program need it
 
-if TYPE_CHECKING:
-    from oah.adapters.agents.drivers.screen import ScreenAgent
-    from oah.adapters.agents.protocol.agent import ProtocolAgent
-
-type PtyDriver = "MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | ProtocolAgent"
+type PtyDriver = MarkerAgent | CommandAgent | ScreenAgent | HeadlessAgent | ProtocolAgent
 
 
 def preload_drivers(profiles: Iterable[Profile], search_path: str | None = None) -> None:
     """Import the ACP driver now if an ACP program is on the PATH, so that the first run does not wait for it."""
     installed = [each for each in profiles if each.kind is Kind.ACP and shutil.which(each.argv[0], path=search_path)]
     if any(each.tables.get("acp", {}).get("protocol", "acp") == "acp" for each in installed):
-        import oah.adapters.agents.acp.client  # noqa: F401, PLC0415 - the schema takes a second to import
+        import oah.adapters.agents.acp.client  # noqa: F401, PLC0415 - only the loading is wanted
 
 
 def _create_protocol_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> ProtocolAgent:
-    from oah.adapters.agents.direct.connect import connect  # noqa: PLC0415 - the same
-    from oah.adapters.agents.protocol.agent import ProtocolAgent  # noqa: PLC0415 - only workers with such a program need it
-
     return ProtocolAgent(spec, profile, context, connect)
 
 
 def _create_screen_agent(spec: AgentSpec, profile: Profile, context: DriverContext) -> ScreenAgent:
-    from oah.adapters.agents.drivers.screen import ScreenAgent  # noqa: PLC0415 - loads the terminal emulator
-
     return ScreenAgent(spec, profile, context)
 
 

@@ -13,6 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+lazy import re2  # `main` adds its directory to the path first.
+
 RULES_FILE = "rules.json"
 MATCHES_FILE = "matches.jsonl"
 APPROVED = "approved"
@@ -62,8 +64,6 @@ def main() -> None:
     """Check the call on standard input. Record a match for the worker, and explain a refusal to the model."""
     scratch, libraries = map(Path, sys.argv[1:])
     sys.path.append(str(libraries))
-    import re2  # noqa: PLC0415
-
     call = json.load(sys.stdin.buffer)
     text = describe_call(call["tool_name"], call["tool_input"])
     lines = {*text.splitlines(), *_CONTINUATION.sub("", text).splitlines()}  # as in `auto_answer.Rule.matches`

@@ -1,12 +1,9 @@
 """Start the built-in Redis server that a URL selects."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from oah.adapters.embedded.private import PrivateServer, start_private
-
-if TYPE_CHECKING:
-    from oah.adapters.embedded.memory import MemoryServer
+lazy from oah.adapters.embedded.memory import MemoryServer, start_memory  # fakeredis is slow to load.
 
 
 def open_server(url: str, *, data_dir: Path, binary: str | None = None) -> MemoryServer | PrivateServer | None:
@@ -17,9 +14,6 @@ def open_server(url: str, *, data_dir: Path, binary: str | None = None) -> Memor
     """
     match url.partition("://")[0]:
         case "memory":
-            # Imported lazily, because fakeredis takes longer to load than the rest of a worker.
-            from oah.adapters.embedded.memory import start_memory  # noqa: PLC0415
-
             return start_memory()
         case "embedded":
             return start_private(data_dir, binary=binary)

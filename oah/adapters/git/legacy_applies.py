@@ -23,6 +23,7 @@ from oah.core.model.sessions.delegation import Child
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.core.policy.delegation.workplace import find_base, is_base, name_series
 from oah.files import journal
+lazy from oah.core.model.runs.report import DiffSummary  # it would slow `oah session apply`
 
 _FILE_MODE = "100644"
 
@@ -53,8 +54,6 @@ def read_command_records(
 
 def encode_lead_record(child: Child, outcome: ApplyReport) -> bytes:
     """Return the copy of an apply's record for a host that lacks the journal. `decode_lead_record` reads it."""
-    from oah.core.model.runs.report import DiffSummary  # noqa: PLC0415 - it would slow `oah session apply`
-
     change = child.change or DiffSummary()
     missing = "000000 " + "0" * len(change.base or "")
     record = {

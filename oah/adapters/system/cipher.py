@@ -5,6 +5,11 @@ import secrets
 from contextlib import suppress
 from pathlib import Path
 
+lazy from cryptography.exceptions import InvalidTag, UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives import hashes, serialization
+lazy from cryptography.hazmat.primitives.asymmetric import padding, rsa
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
 from oah.core.model.ids import WorkspaceId
 from oah.core.parsing.text import decode_text
 from oah.errors import Conflict, InvalidRequest
@@ -30,8 +35,6 @@ class AesCipher:
 
     def encrypt(self, workspace_id: WorkspaceId, name: str, value: str) -> EncryptedSecret:
         """Encrypt a value and bind it to its workspace and name."""
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
         key_id, key = next(iter(self._load_keys().items()))
         nonce = secrets.token_bytes(_NONCE_BYTES)
         ciphertext = AESGCM(key).encrypt(nonce, value.encode(), f"{workspace_id}/{name}".encode())
@@ -39,9 +42,6 @@ class AesCipher:
 
     def decrypt(self, secret: EncryptedSecret) -> str:
         """Return a secret's value."""
-        from cryptography.exceptions import InvalidTag
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
         keys, identity = self._load_keys(), f"{secret.workspace_id}/{secret.name}"
         if secret.key_id not in keys:
             raise Conflict(
@@ -105,10 +105,6 @@ def sign_rs256(pem: str, data: bytes) -> bytes:
 
     Raises ValueError if the key is unusable. The error message never contains the key.
     """
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives import hashes, serialization
-    from cryptography.hazmat.primitives.asymmetric import padding, rsa
-
     with suppress(ValueError, TypeError, UnsupportedAlgorithm):
         key = serialization.load_pem_private_key(pem.strip().encode(), password=None)
         if isinstance(key, rsa.RSAPrivateKey):

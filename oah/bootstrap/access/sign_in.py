@@ -21,7 +21,7 @@ def build_sign_on(settings: Settings, store: Store, clock: Clock, ids: Ids) -> S
         message = "OAH_OIDC__ISSUER needs OAH_OIDC__CLIENT_ID, a rule in OAH_OIDC__ACCESS and OAH_AUTH=keys"
         raise InvalidRequest(message, code="invalid_settings", hint="see docs/how-to/sign-in.md")
     try:
-        from oah.adapters.oidc.provider import OidcProvider
+        from oah.adapters.oidc.provider import OidcProvider  # noqa: PLC0415 - may be missing
     except ModuleNotFoundError as error:
         hint = "install OAH again with the oidc extra; see docs/how-to/install.md"
         raise InvalidRequest("OAH_OIDC__ISSUER needs Authlib", code="invalid_settings", hint=hint) from error

@@ -16,6 +16,7 @@ from oah.services.maintenance.erasure import Eraser
 from oah.services.maintenance.retention import RetentionPruner
 from oah.services.maintenance.retention_pace import PacedRetention
 from oah.settings import Settings
+lazy from oah.bootstrap.storage.homes import build_shared_home_cleanup
 
 _ERASE_EVERY = timedelta(seconds=5)
 
@@ -98,8 +99,6 @@ def _declare_home_cleanup(resources: ProcessResources, rules: ControllerConfig) 
     """
     if resources.settings.homes_dir is None:
         return []
-    from oah.bootstrap.storage.homes import build_shared_home_cleanup
-
     clean = build_shared_home_cleanup(resources)
     if clean is None:
         return []

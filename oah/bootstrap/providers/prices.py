@@ -6,6 +6,7 @@ from oah.core.model.providers.prices import ModelCall, ModelPrices, TokenPrices
 from oah.core.policy.providers.turn_cost import TurnPricer
 from oah.errors import InvalidRequest
 from oah.settings import Settings
+lazy from oah.adapters.proxy.price_list import PriceList
 
 
 def read_model_prices(settings: Settings) -> ModelPrices:
@@ -30,12 +31,8 @@ def build_turn_pricer(settings: Settings) -> TurnPricer:
 
 
 def _is_listed(model: str) -> bool:
-    from oah.adapters.proxy.price_list import PriceList
-
     return PriceList().is_listed(model)
 
 
 def _find_cost(prices: ModelPrices, call: ModelCall) -> float | None:
-    from oah.adapters.proxy.price_list import PriceList
-
     return PriceList(prices).find_call_cost(call)

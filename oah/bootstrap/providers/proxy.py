@@ -5,10 +5,9 @@ from collections.abc import Iterable
 from oah.core.dialogue.config.profile import Profile
 from oah.core.model.providers.prices import ModelPrices
 from oah.ports.proxy import Proxy, TicketOffice
+lazy from oah.adapters.proxy.server import ProxyServer
 
 
 def start_proxy(office: TicketOffice, profiles: Iterable[Profile] = (), prices: ModelPrices | None = None) -> Proxy:
     """Start serving on a free loopback port. Raises AgentError `proxy_failed`."""
-    from oah.adapters.proxy.server import ProxyServer
-
     return ProxyServer(office, {name for each in profiles if each.proxy for name in each.proxy.ca_variables}, prices)

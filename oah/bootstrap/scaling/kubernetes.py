@@ -10,11 +10,13 @@ from oah.ports.cluster import ClusterDiagnostics
 from oah.ports.election import Election
 from oah.runtime.election import MirroredElection
 from oah.settings import KubernetesSettings, PoolScaleSettings, Settings
+lazy from oah.adapters.kubernetes.diagnostics import collect_cluster_diagnostics
+lazy from oah.adapters.kubernetes.lease import LeaseElection
+lazy from oah.adapters.kubernetes.target import KubernetesTarget
+lazy from oah.adapters.kubernetes.workload import WorkloadSelector, parse_label_selector
 
 if TYPE_CHECKING:
     from oah.adapters.kubernetes.client import KubernetesClient
-    from oah.adapters.kubernetes.target import KubernetesTarget
-    from oah.adapters.kubernetes.workload import WorkloadSelector
 
 
 def open_election(settings: Settings, clock: Clock, *, broker: Election, mirror: Election) -> Election:
@@ -25,16 +27,12 @@ def open_election(settings: Settings, clock: Clock, *, broker: Election, mirror:
     if settings.controller.election == "redis":
         return broker
     cluster = open_cluster(settings)
-    from oah.adapters.kubernetes.lease import LeaseElection
-
     return MirroredElection(LeaseElection(cluster, name=settings.kubernetes.lease, clock=clock), mirror)
 
 
 def build_kubernetes_target(settings: Settings, stopping: threading.Event | None = None) -> KubernetesTarget:
     """Build the scale target for the configured workload. `stopping` interrupts its waits. Raises InvalidRequest."""
     cluster = open_cluster(settings)
-    from oah.adapters.kubernetes.target import KubernetesTarget
-
     return KubernetesTarget(
         cluster, build_workload_selector(settings.kubernetes), pause=(stopping or threading.Event()).wait
     )
@@ -43,7 +41,7 @@ def build_kubernetes_target(settings: Settings, stopping: threading.Event | None
 def open_cluster(settings: Settings) -> KubernetesClient:
     """Create a Kubernetes client. Raises InvalidRequest if it is not configured or the extra is not installed."""
     try:
-        from oah.adapters.kubernetes.client import ClusterOptions, KubernetesClient
+        from oah.adapters.kubernetes.client import ClusterOptions, KubernetesClient  # noqa: PLC0415 - may be missing
     except ModuleNotFoundError as error:
         raise InvalidRequest(
             f"Kubernetes is configured, but {error.name} is not installed",
@@ -67,8 +65,6 @@ def open_cluster(settings: Settings) -> KubernetesClient:
 def cluster_facts(settings: Settings) -> ClusterDiagnostics:
     """Collect cluster diagnostics for `oah doctor`. Raises InvalidRequest or Unavailable."""
     cluster = open_cluster(settings)
-    from oah.adapters.kubernetes.diagnostics import collect_cluster_diagnostics
-
     scale = settings.scale
     pools = scale.pools or {scale.pool: PoolScaleSettings()}
     scaled = pools if scale.target == "kubernetes" else {}
@@ -100,7 +96,5 @@ def build_workload_selector(section: KubernetesSettings) -> WorkloadSelector:
             code="invalid_settings",
             hint="OAH_KUBERNETES__WORKLOAD=oah-worker",
         )
-    from oah.adapters.kubernetes.workload import WorkloadSelector, parse_label_selector
-
     labels = {} if section.selector is None else parse_label_selector(section.selector)
     return WorkloadSelector(section.kind, section.workload, labels)

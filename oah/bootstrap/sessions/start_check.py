@@ -10,6 +10,7 @@ from oah.adapters.agents.version_probe import explain_failed_start
 from oah.core.dialogue.config.profile import Profile
 from oah.core.model.runs.error_owners import Need, get_fault
 from oah.errors import OahError
+lazy from oah.bootstrap.sessions.agent_check import AgentCheckOptions, run_agent_check
 
 log = logging.getLogger(__name__)
 
@@ -46,8 +47,6 @@ class StartCheck:
 
         Without a `[check]` table, the program may need a session's variables. Then only a failure to run counts.
         """
-        from oah.bootstrap.sessions.agent_check import AgentCheckOptions, run_agent_check
-
         report = run_agent_check(profile, AgentCheckOptions(path=self._path, timeout=_TIMEOUT))
         if report.ready_seconds is not None or report.reason is None:
             return None

@@ -7,19 +7,16 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from sqlalchemy import Connection, Engine, MetaData, NullPool, create_engine, exc, false, make_url, update
 from sqlalchemy.schema import CreateTable
+lazy from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
+lazy from sqlalchemy.orm import Session
 
 from oah.adapters.sql.schema.bus_messages import define_bus_tables
 from oah.bus.sql.database import BusDatabase
 from oah.errors import InvalidRequest, Unavailable
 from oah.ports.store.maintenance.dead_letters import NewDeadLetter
-
-if TYPE_CHECKING:
-    from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession
-    from sqlalchemy.orm import Session
 
 log = logging.getLogger(__name__)
 

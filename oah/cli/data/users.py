@@ -12,13 +12,12 @@ from oah.cli.supervisor.control import SupervisorLink, revoke_token
 from oah.cli.supervisor.instance_lock import LOCK_FILENAME
 from oah.errors import Conflict
 from oah.files import locks
+lazy from oah.adapters.agents.host.sandbox.session_roots import scatter_unpinned
+lazy from oah.adapters.embedded.private import stop_if_unused
 
 
 def vacate(data_dir: Path) -> None:
     """Stop the private servers once their commands have finished. Raises Conflict if another server is running."""
-    from oah.adapters.agents.host.sandbox.session_roots import scatter_unpinned
-    from oah.adapters.embedded.private import stop_if_unused
-
     in_use = Conflict(f"a server is using {data_dir}", hint="stop it first, for example with `oah down`")
     if locks.is_locked(data_dir / LOCK_FILENAME):
         raise in_use

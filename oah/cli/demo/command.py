@@ -13,7 +13,6 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -23,10 +22,9 @@ from oah.cli.errors import Exit, OneLineErrors, print_error
 from oah.cli.server_access.connection import read_admin_key
 from oah.cli.supervisor.stack import LocalStack, StackPlan, free_port
 from oah.errors import Unavailable
-
-if TYPE_CHECKING:
-    from oah.client import Client, SubmitItem
-    from oah.core import documents
+lazy from oah.cli.demo.display import DemoDisplay, format_summary
+lazy from oah.client import Client, SubmitItem
+lazy from oah.core import documents
 
 LEASE_SECONDS = 6
 """The minimum allowed lease. Recovery takes slightly longer than one lease period."""
@@ -175,8 +173,6 @@ def run_demo(stack: LocalStack, state: DemoState, show: Callable[[DemoState, str
     Returns a message for each failure, or an empty list on success. The demo fails if a run does not complete in time,
     if no worker was killed, or if the killed worker's run is not recovered with the expected output.
     """
-    from oah.client import Client
-
     stack.start()
     stack.wait_ready(within=START_SECONDS)
     with Client(stack.plan.url, read_admin_key(state.data_dir)) as client:
@@ -209,8 +205,6 @@ class DemoCommand(OneLineErrors):
 @click.pass_context
 def demo(ctx: click.Context, /, *, data_dir: Path | None) -> None:
     """Run a local demo that recovers from a worker crash."""
-    from oah.cli.demo.display import DemoDisplay, format_summary
-
     started_at = time.monotonic()
     directory = (data_dir or Path(tempfile.mkdtemp(prefix="oah-demo-"))).absolute()
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)

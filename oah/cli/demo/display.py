@@ -4,14 +4,15 @@ import time
 from collections.abc import Iterator
 from datetime import datetime
 from statistics import median
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import Any, TextIO
 
 import click
+lazy from rich.console import Console, Group, RenderableType
+lazy from rich.live import Live
+lazy from rich.table import Table
+lazy from rich.text import Text
 
-if TYPE_CHECKING:
-    from rich.console import RenderableType
-
-    from oah.cli.demo.state import DemoState
+lazy from oah.cli.demo.state import DemoState
 
 _MARKS = {
     "queued": ("·", "yellow"),
@@ -31,8 +32,6 @@ class DemoDisplay:
     """Context manager that shows a live table on a terminal, or plain lines otherwise."""
 
     def __init__(self, out: TextIO) -> None:
-        from rich.console import Console
-
         self._console = Console(file=out)
         self._live: Any = None
         self._messages: list[str] = []
@@ -42,8 +41,6 @@ class DemoDisplay:
 
     def __enter__(self) -> DemoDisplay:
         if self._console.is_terminal:
-            from rich.live import Live
-
             self._live = Live(console=self._console, refresh_per_second=8)
             self._live.__enter__()
         return self
@@ -72,10 +69,6 @@ class DemoDisplay:
             click.echo(f"{elapsed:5.1f} s  {counts}")
 
     def _render(self, state: DemoState) -> RenderableType:
-        from rich.console import Group
-        from rich.table import Table
-        from rich.text import Text
-
         table = Table(title="sessions and their queues", title_justify="left", expand=False)
         for head, width in (("session", 8), ("agent", 6), ("runs", 12), ("now", _NOW_WIDTH), ("worker", 8)):
             table.add_column(head, no_wrap=True, min_width=width)

@@ -10,15 +10,13 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from oah.core.parsing.timestamps import format_utc
-
-if TYPE_CHECKING:
-    from oah.core import documents
-
+lazy from oah.core import documents
+lazy from oah.core.parsing.text import remove_controls
 
 STATUS_COLOURS: Mapping[str, str] = {
     "completed": "green",
@@ -86,8 +84,6 @@ def write_text(text: str, *, errors: str = "replace") -> None:
 def print_reply(reply: str | bytes) -> None:
     """Print what an agent or a sender has written. A terminal gets no control codes, and a pipe gets the exact data."""
     if sys.stdout.isatty():
-        from oah.core.parsing.text import remove_controls
-
         write_text(remove_controls(reply if isinstance(reply, str) else reply.decode(errors="replace")))
     elif isinstance(reply, str):
         write_text(reply)

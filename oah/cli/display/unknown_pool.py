@@ -1,13 +1,9 @@
 """Warn a person who names a pool that nothing serves."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from oah.errors import NotFound, OahError
-
-if TYPE_CHECKING:
-    from oah.cli.server_access.connection import Connection
+lazy from oah.cli.server_access.connection import Connection
 
 
 def warn_about_unknown_pool(connection: Connection, pool: str | None) -> None:

@@ -1,11 +1,7 @@
 """Warn a person who closes a session whose files are not saved."""
 
-from typing import TYPE_CHECKING
-
 from oah.cli.errors import print_warning
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 
 def warn_about_unsaved_files(closed: documents.Session) -> None:

@@ -3,17 +3,17 @@
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
+lazy from rich.console import Console
+lazy from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from oah.cli.display.output import format_cell
 from oah.cli.server_access.connection import is_inside_run
 from oah.errors import OahError
-
-if TYPE_CHECKING:
-    from oah.client import Client
-    from oah.core import documents
+lazy from oah.client import Client
+lazy from oah.core import documents
 
 _FIRST_POLL_SECONDS = 1.0
 _MAX_POLL_SECONDS = 5.0
@@ -94,9 +94,6 @@ def progress_bar(title: str) -> Iterator[Callable[..., None]]:
 
     The bar is shown only if stderr is a terminal.
     """
-    from rich.console import Console
-    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
-
     console = Console(stderr=True)
     columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
     with Progress(

@@ -1,18 +1,17 @@
 """Check the event bus without sending a request."""
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from oah.cli.display.output import format_duration
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.core.parsing.masking import mask_text
 from oah.errors import OahError
-
-if TYPE_CHECKING:
-    from oah.bus.sql.records import BusStatus
-    from oah.core import documents
-    from oah.ports.store.store import Store
-    from oah.settings import Settings
+lazy from oah.bus.sql.records import BusStatus
+lazy from oah.core import documents
+lazy from oah.features.bus.doctor import probe_bus_broker
+lazy from oah.features.bus.sql.repository import BusRepository
+lazy from oah.ports.store.store import Store
+lazy from oah.settings import Settings
 
 UNDELIVERED_SECONDS = 300
 
@@ -30,8 +29,6 @@ def build_status_document(status: BusStatus) -> documents.BusStatus:
 
 def read_bus_status(store: Store) -> documents.BusStatus:
     """Read the status from the database."""
-    from oah.features.bus.sql.repository import BusRepository
-
     return build_status_document(store.open(BusRepository).status(None))
 
 
@@ -54,8 +51,6 @@ def check_bus_status(status: documents.BusStatus) -> Iterator[Finding]:
 
 def examine_bus(settings: Settings, status: documents.BusStatus) -> Iterator[Finding]:
     """Check the stored messages and the access to the bus broker."""
-    from oah.features.bus.doctor import probe_bus_broker
-
     yield from check_bus_status(status)
     try:
         probe_bus_broker(settings)

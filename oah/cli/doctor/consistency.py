@@ -7,15 +7,13 @@ valid owner must be leased or parked for that owner.
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.core.model.ids import EpochId, SessionId
 from oah.core.policy.recovery.ready_faults import FAULT_DESCRIPTIONS, Fault
-
-if TYPE_CHECKING:
-    from oah.ports.broker.protocol import Broker
-    from oah.ports.store.store import Store
+lazy from oah.ports.broker.protocol import Broker
+lazy from oah.ports.store.store import Store
+lazy from oah.services.recovery.queue_repair import QueueRepair, ScanPhase, ScanReport
 
 _MAX_LISTED = 5
 
@@ -47,8 +45,6 @@ def check_consistency(
     store: Store, broker: Broker, *, lease: timedelta, pause: Callable[[float], None]
 ) -> ConsistencyReport:
     """Run a full consistency scan. Raises `Unavailable`, or `EpochMismatch` if a rebuild starts meanwhile."""
-    from oah.services.recovery.queue_repair import QueueRepair, ScanPhase, ScanReport
-
     epoch = store.recovery.current_epoch()
     if epoch is None:
         return ConsistencyReport(None)

@@ -5,12 +5,10 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING, TypedDict
+from typing import TypedDict
 
 from oah.core.model.fleet.drain import AtDeadline
-
-if TYPE_CHECKING:
-    from oah.settings import Settings
+lazy from oah.settings import Settings
 
 _LOOPBACK = frozenset({"127.0.0.1", "localhost", "::1"})
 _MEMORY_WARNS_AT = 0.8

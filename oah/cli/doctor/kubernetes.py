@@ -3,13 +3,11 @@
 import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
-
-if TYPE_CHECKING:
-    from oah.ports.cluster import ClusterDiagnostics, WorkloadDiagnostics
-    from oah.settings import Settings
+lazy from oah.ports.cluster import ClusterDiagnostics, WorkloadDiagnostics
+lazy from oah.settings import Settings
 
 AFTER_DRAIN_SECONDS = 30
 """Time that a worker may need after draining: 5 s for in-flight claims, 10 s for outcomes, 5 s for hooks, 3 s for

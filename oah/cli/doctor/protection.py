@@ -4,15 +4,12 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence, Sized
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, ok, warn
 from oah.core.policy.isolation.protection import AGENT_SANDBOX_REMEDY
 from oah.errors import Forbidden
-
-if TYPE_CHECKING:
-    from oah.client import Client
-    from oah.core import documents
+lazy from oah.client import Client
+lazy from oah.core import documents
 
 _NAMED_WORKERS = 3
 

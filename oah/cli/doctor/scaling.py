@@ -2,14 +2,11 @@
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
 
 from oah.cli.display.output import format_age
 from oah.cli.doctor.findings import Finding, fail, ok, warn
 from oah.core.policy.scaling import lost_pods, pod_start
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 _HINT = "oah controller decisions"
 _START_HINT = "correct the pool's image, sidecars or resources, or the namespace's quota"

@@ -1,13 +1,11 @@
 """Check how the database and Redis servers are operated."""
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, fail, ok, warn
-
-if TYPE_CHECKING:
-    from oah.ports.broker.protocol import Broker
-    from oah.ports.store.store import Store
+lazy from oah.ports.broker.protocol import Broker
+lazy from oah.ports.store.store import Store
+lazy from oah.services.dispatch import reservation
 
 OLD_SNAPSHOT_SECONDS = 60
 OLD_SNAPSHOT_TRANSACTIONS = 10_000
@@ -34,8 +32,6 @@ def check_database_server(facts: Mapping[str, str]) -> Iterator[Finding]:
 
 def check_redis_server(store: Store, broker: Broker) -> Iterator[Finding]:
     """Check that this deployment can use Redis. Raises `Unavailable` for a replica or a missing permission."""
-    from oah.services.dispatch import reservation
-
     broker.check()
     if (other := reservation.find_other_deployment(store.recovery, broker)) is not None:
         yield fail(reservation.CODE, reservation.describe_conflict(other), reservation.HINT)

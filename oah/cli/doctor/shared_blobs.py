@@ -1,14 +1,11 @@
 """Check that the workers write to the blob store that the API reads, by looking for the recordings of recent runs."""
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING
 
 from oah.cli.doctor.findings import Finding, ok, warn
 from oah.core.model.ids import WorkerId, worker_name
 from oah.errors import NotFound
-
-if TYPE_CHECKING:
-    from oah.client import Client
+lazy from oah.client import Client
 
 _RECENT_RUNS = 10
 _MAX_WORKERS = 3

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from importlib import resources
-from typing import TYPE_CHECKING
 
 import click
 from click.shell_completion import CompletionItem
@@ -11,9 +10,7 @@ from click.shell_completion import CompletionItem
 from oah.cli.parsing.arguments import IDENTIFIER, Parsed, parse_identifier
 from oah.cli.server_access.connection import load_client_settings, resolve_api_key
 from oah.errors import OahError
-
-if TYPE_CHECKING:
-    from oah.client import Client
+lazy from oah.client import Client
 
 _RECENT = 50
 
@@ -24,8 +21,6 @@ class _Completed(Parsed[str]):
         self._fetch, self._offline = fetch, offline
 
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
-        from oah.client import Client
-
         names = list(self._offline())
         with suppress(OahError):
             settings = load_client_settings(warn=False)

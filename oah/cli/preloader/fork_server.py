@@ -18,6 +18,7 @@ from typing import Any
 
 from oah.adapters.agents.host.pidfd import open_pidfd
 from oah.cli.preloader.messages import send
+lazy from oah.adapters.agents.profiles import read_catalogue
 
 _LOADED_LATE = (
     "anyio._backends._asyncio",
@@ -35,8 +36,6 @@ _CHECK_MILLISECONDS = 60_000
 
 def preload(modules: Iterable[str]) -> None:
     """Import modules and cache the built-in profiles. The forks then share this memory."""
-    from oah.adapters.agents.profiles import read_catalogue
-
     gc.disable()
     for name in modules:
         importlib.import_module(name)

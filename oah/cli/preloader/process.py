@@ -22,6 +22,7 @@ from oah.cli.preloader.title import set_title
 from oah.files import locks
 from oah.files.atomic import write_atomic
 from oah.files.short_paths import short_path
+lazy from oah.adapters.agents.host.sandbox.mechanisms import remember_namespaces
 
 IDLE_LIFE = timedelta(hours=8)
 TITLE = "oah-preloader"
@@ -69,8 +70,6 @@ def _load_server() -> bool:
     """Load the code, and return whether this process can safely be copied."""
     try:
         preload(_SERVER_MODULES)
-        from oah.adapters.agents.host.sandbox.mechanisms import remember_namespaces
-
         remember_namespaces()
     except Exception:  # noqa: BLE001 - the server meets the same error, and reports it to its command
         return False

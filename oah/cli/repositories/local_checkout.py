@@ -8,21 +8,16 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from oah.adapters.git.command import describe_exit, shell_prelude
 from oah.errors import Conflict, InvalidRequest
-
-if TYPE_CHECKING:
-    from oah.adapters.git.apply import ApplyTarget
-    from oah.adapters.git.trees import Shell
+lazy from oah.adapters.git.apply import ApplyTarget
+lazy from oah.adapters.git.trees import Shell
 
 
 @contextmanager
 def open_checkout(directory: Path) -> Iterator[ApplyTarget]:
     """Yield the working tree around `directory`, for merging sessions' changes. Raises InvalidRequest or Conflict."""
-    from oah.adapters.git.apply import ApplyTarget
-
     with open_shell(directory) as shell:
         yield ApplyTarget(shell)
 

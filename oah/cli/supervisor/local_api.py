@@ -1,14 +1,12 @@
 """The requests that a supervisor makes to its own API. The SDK would double the supervisor's memory."""
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from oah.cli.server_access.connection import read_admin_key
 from oah.cli.supervisor.stack import StackPlan, fetch_page
 from oah.errors import Unavailable
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 _WORK_FIELDS = ("ready", "running", "waiting", "unserved", "bound")
 

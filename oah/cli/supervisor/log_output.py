@@ -4,17 +4,13 @@ import itertools
 import signal
 import threading
 import time
-from typing import TYPE_CHECKING
+from types import FrameType
 
 import click
 
 from oah.cli.display.colour import choose_colour
 from oah.cli.supervisor.stack import ChildExit, LocalStack, describe_exit
-
-if TYPE_CHECKING:
-    from types import FrameType
-
-    from oah.cli.supervisor.worker_process import WorkerProcess
+lazy from oah.cli.supervisor.worker_process import WorkerProcess
 
 _COLOURS = ("cyan", "green", "yellow", "magenta", "blue", "bright_cyan", "bright_green", "bright_yellow")
 

@@ -13,6 +13,9 @@ from contextlib import suppress
 
 from oah.errors import OahError
 from oah.runtime.gc_tuning import pause_gc
+lazy from oah.cli.preloader.process import leave_preloader
+lazy from oah.cli.preloader.title import set_title
+lazy from oah.cli.supervisor.private_start import start  # The command also gets an error in an import.
 
 
 def main() -> None:
@@ -24,8 +27,6 @@ def main() -> None:
     code = 0
     try:
         with pause_gc():
-            from oah.cli.supervisor.private_start import start  # The command also gets an error in an import.
-
             start(connection)
     except Exception as error:  # noqa: BLE001 - the command has to report any failure
         traceback.print_exc()
@@ -38,9 +39,6 @@ def main() -> None:
 
 
 def _preload() -> None:
-    from oah.cli.preloader.process import leave_preloader
-    from oah.cli.preloader.title import set_title
-
     leave_preloader()  # Each fork of the preloader continues here too.
     with suppress(OSError):
         set_title(f"{sys.executable} -P -m oah.cli.supervisor.private_main {os.getcwd()}")

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from oah.cli.server_access.connection import EXEC_LOCK_FILE
 from oah.cli.supervisor.caller_key_cache import CallerKeyCache
@@ -26,9 +26,7 @@ from oah.core.policy.sessions.supervision import Demand, Ending, Exit, Forever, 
 from oah.errors import OahError, Unavailable
 from oah.runtime.exec_records import ExecRecords
 from oah.runtime.project_data import find_shared_git_dir
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 _POLL_SECONDS = 1.0
 

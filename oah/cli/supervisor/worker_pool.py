@@ -8,7 +8,7 @@ import os
 import socket
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -17,9 +17,7 @@ from oah.cli.errors import Exit
 from oah.cli.supervisor.log_output import InterruptCounter, LogOutput, report_child_exit, stop_stack
 from oah.cli.supervisor.process import ChildSpec
 from oah.cli.supervisor.stack import EMBEDDED_URL, LocalStack, StackPlan
-
-if TYPE_CHECKING:
-    from oah.settings import Settings
+lazy from oah.settings import Settings
 
 
 @dataclass(frozen=True, slots=True)

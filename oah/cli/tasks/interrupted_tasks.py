@@ -5,13 +5,13 @@ API cannot know that, and calls them queued.
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from oah.cli.server_access.connection import Connection
-
-if TYPE_CHECKING:
-    from oah.client import Client
-    from oah.core import documents
+from oah.files import locks
+lazy from oah.cli.data.placement import find_private_data_dir
+lazy from oah.client import Client
+lazy from oah.core import documents
 
 
 def list_tasks(connection: Connection, **filters: Any) -> list[documents.ListedSession]:
@@ -54,7 +54,4 @@ def find_last_wait(client: Client, run: documents.Run, *, after: int = 0) -> doc
 
 
 def _is_alive(worker_id: str) -> bool:
-    from oah.cli.data.placement import find_private_data_dir
-    from oah.files import locks
-
     return locks.is_locked(find_private_data_dir() / "workers" / worker_id.rpartition(".")[0] / "lock")

@@ -4,14 +4,11 @@ import shutil
 import sys
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 import click
 
 from oah.cli.display.output import Column, format_cell, print_table, short_id
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 _MIN_TEXT_WIDTH = 5
 _WRAPPED_TEXT_WIDTH = 20

@@ -2,23 +2,22 @@
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
 
 from oah.adapters.forge.client import ForgeClient
 from oah.adapters.forge.project_factory import HttpProjects
 from oah.adapters.system.cipher import sign_rs256
 from oah.controller.config import ControllerConfig
 from oah.features.watches.services.access import ForgeAccess
+from oah.features.watches.services.facts import SessionReader
 from oah.features.watches.services.poller import WatchPoller
+from oah.features.watches.services.reconciler import ThreadReconciler
+from oah.features.watches.services.sessions import WatchedSessions
 from oah.features.watches.services.setbacks import Setbacks
 from oah.features.watches.sql.definitions import WatchRepository
 from oah.features.watches.sql.threads import ThreadRepository
 from oah.resources.process import ProcessResources, build_submit_limits, load_admission_rules
 from oah.runtime.duties import Duty, DutyThread, Progress
 from oah.services.monitoring.wait_reasons import read_dispatch_state
-
-if TYPE_CHECKING:
-    from oah.features.watches.services.reconciler import ThreadReconciler
 
 _NO_WATCHES_DELAY = timedelta(seconds=10)
 
@@ -55,10 +54,6 @@ def build_watch_poller(resources: ProcessResources) -> WatchPoller:
 def _build_reconciler(
     resources: ProcessResources, access: ForgeAccess, now: Callable[[], datetime]
 ) -> ThreadReconciler:
-    from oah.features.watches.services.facts import SessionReader
-    from oah.features.watches.services.reconciler import ThreadReconciler
-    from oah.features.watches.services.sessions import WatchedSessions
-
     settings, store = resources.settings, resources.store
     sessions = WatchedSessions(
         store=store,

@@ -16,6 +16,7 @@ from oah.core.dialogue.direct.claude_permissions import Site
 from oah.core.dialogue.protocol.fields import Json, get_object
 from oah.core.dialogue.protocol.rules import ProtocolRules
 from oah.ports.agent import AgentSpec
+lazy from oah.adapters.agents.acp.client import AcpClient  # the schema takes a second to import
 
 
 def connect(
@@ -24,8 +25,6 @@ def connect(
     """See `oah.adapters.agents.protocol.interface.Connect`."""
     match rules.protocol:
         case "acp":
-            from oah.adapters.agents.acp.client import AcpClient  # noqa: PLC0415 - the schema takes a second to import
-
             return Connected(AcpClient(scratch, uid=spec.uid))
         case "stream-json":
             settings = scratch / "settings.json"

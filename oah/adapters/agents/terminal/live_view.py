@@ -9,7 +9,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from oah.adapters.agents.terminal.io import PtyTerminal
 from oah.core.dialogue.frames import Snapshot
@@ -18,9 +18,7 @@ from oah.core.dialogue.terminal.screen import Screen
 from oah.core.model.ids import SessionId
 from oah.errors import AgentError
 from oah.ports.attach import ViewState
-
-if TYPE_CHECKING:
-    from oah.adapters.agents.terminal.emulator import ScreenEmulator
+lazy from oah.adapters.agents.terminal.emulator import ScreenEmulator  # most agents need none
 
 _REPLAY_CHUNK_BYTES = 64 * 1024
 _REPLAY_TAIL_BYTES = 64 * 1024
@@ -46,8 +44,6 @@ class _LazyEmulator:
         self._model: ScreenEmulator | None = None
 
     def catch_up(self) -> ScreenEmulator:
-        from oah.adapters.agents.terminal.emulator import ScreenEmulator  # noqa: PLC0415 - most agents need none
-
         with self._lock:
             if self._model is None:
                 self._model = ScreenEmulator(rows=self._rows, columns=self._columns)

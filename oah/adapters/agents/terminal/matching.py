@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import pexpect
 from pexpect.spawnbase import SpawnBase
+lazy import re2  # with the C++ runtime, it takes 2.5 MiB
 
 from oah.errors import InvalidRequest
 from oah.ports.terminal import Terminal
@@ -94,8 +95,6 @@ class TerminalEof:
 
 def compile_re2(pattern: str) -> Any:
     """Compile an RE2 pattern. Raises InvalidRequest `invalid_profile` if RE2 rejects it."""
-    import re2  # noqa: PLC0415 - with the C++ runtime, it takes 2.5 MiB
-
     options = re2.Options()
     options.log_errors = False
     try:

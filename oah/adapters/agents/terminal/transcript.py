@@ -9,11 +9,9 @@ import json
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import groupby
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from oah.adapters.agents.terminal.emulator import ScreenEmulator
-    from oah.core.dialogue.terminal.screen import Screen
+lazy from oah.adapters.agents.terminal.emulator import ScreenEmulator  # the API rarely needs it
+lazy from oah.core.dialogue.terminal.screen import Screen
 
 MAX_REPLAY_BYTES = 2 * 1024 * 1024
 """Maximum amount of output to replay, taken from the end of the recording."""
@@ -41,8 +39,6 @@ def render_last_screen(recording: Iterable[bytes]) -> Screen:
 
 def _load(recording: Iterable[bytes], *, limit: int) -> tuple[Iterator[tuple[str, str]], ScreenEmulator, int]:
     """Return the last events, an empty screen for them, and the number of earlier characters."""
-    from oah.adapters.agents.terminal.emulator import ScreenEmulator  # noqa: PLC0415 - the API rarely needs it
-
     rows, columns = _DEFAULT_SIZE
     events: deque[tuple[str, str]] = deque()
     size = left_out = 0

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from sqlalchemy import exc
+lazy import psycopg
 
 from oah.errors import Broken, Conflict, InvalidRequest, OahError, Unavailable
 
@@ -34,8 +35,6 @@ def translate_sql_error(error: BaseException) -> BaseException:
 
 
 def _from_postgres(error: BaseException) -> OahError:
-    import psycopg  # noqa: PLC0415
-
     # Transient errors that psycopg classifies as internal.
     ended_by_server = (
         psycopg.errors.IdleInTransactionSessionTimeout

@@ -1,16 +1,14 @@
 """`oah audit`: inspect the audit log."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from oah.cli.display.output import Column, field, json_option, print_list
 from oah.cli.parsing.arguments import PAST_TIME, limit_option, omit_unset, workspace_option
 from oah.cli.server_access.connection import Connection, pass_connection
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 _COLUMNS: Sequence[Column[documents.AuditRecord]] = (
     ("AT", field("at")),

@@ -3,7 +3,7 @@
 import copy
 from collections.abc import Mapping
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -12,10 +12,10 @@ from oah.cli.errors import print_warning
 from oah.cli.parsing.arguments import omit_unset
 from oah.cli.parsing.spec_options import SESSION_OPTIONS, Spec, merge_specs
 from oah.cli.server_access.connection import Connection, pass_connection
-
-if TYPE_CHECKING:
-    from oah.core import documents
-    from oah.core.policy.repositories.manifest import Entry
+lazy from oah.cli.repositories.repository_entries import RepositoryEntries
+lazy from oah.core import documents
+lazy from oah.core.policy.repositories.manifest import Entry, list_changes, normalize, overlay, without
+lazy from oah.core.specs.watch import WatchSpec
 
 _RUN_LIMITS = {"max_cost": "max_cost_usd", "max_tokens": "max_tokens", "run_timeout": "timeout_seconds"}
 _FIELD_NAMES = {"subdirectory": "directory", "timeout": "timeout_seconds", "reviews": "watch.reviews"}
@@ -53,9 +53,6 @@ def _set(
     A repeatable option replaces its whole list, but variables are changed one by one. Session options and run limits
     belong to the watch. `oah repo export` shows the names for --unset.
     """
-    from oah.cli.repositories.repository_entries import RepositoryEntries
-    from oah.core.policy.repositories.manifest import list_changes, normalize, overlay, without
-
     entries = RepositoryEntries(connection.client, workspace)
     before = remaining = entries.read(name)
     has_new_webhook = bool(values["webhook_secret"])
@@ -88,8 +85,6 @@ def _collect_changes(values: dict[str, Any], current: Entry) -> Entry:
 
     `current` is the stored entry. Raises click.UsageError if watch options are given for an unwatched repository.
     """
-    from oah.core.specs.watch import WatchSpec
-
     specs = (each.to_spec(values.pop(each.parameter)) for each in SESSION_OPTIONS if each.parameter in values)
     session = merge_specs(*specs)
     watched, approvals, env = values.pop("watch"), values.pop("approvals"), collect_variables(values)

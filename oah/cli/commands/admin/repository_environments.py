@@ -1,7 +1,7 @@
 """`oah repo show`, `try` and `export`: inspect the definitions of a workspace's repositories."""
 
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -12,12 +12,15 @@ from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
 from oah.core.model.repositories.environment_file import FILE_NAME, MAX_FILE_BYTES
 from oah.errors import NotFound
-
-if TYPE_CHECKING:
-    from oah.client import Client
-    from oah.core import documents
-    from oah.core.policy.repositories.manifest import Entry
-    from oah.core.policy.repositories.repository_environment import RepositoryEnvironment, Setting
+lazy from oah.cli.commands.admin.review_trial import try_review
+lazy from oah.cli.repositories.repository_entries import RepositoryEntries, warn_of_plain_credentials
+lazy from oah.cli.repositories.repository_trial import Trial
+lazy from oah.client import Client
+lazy from oah.core import documents
+lazy from oah.core.model.repositories.repository import GitRepository, from_stored
+lazy from oah.core.policy.repositories.manifest import Entry, format_manifest
+lazy from oah.core.policy.repositories.repository_environment import RepositoryEnvironment, Setting, resolve_environment
+lazy from oah.core.specs.environment_file import parse_environment_file, read_file_text
 
 _TRIAL_FIELDS = ("env", "pool", "allowed_hosts", "max_memory_bytes", "max_processes")
 """The options of a watch's sessions that also apply to a script."""
@@ -35,8 +38,6 @@ def show(connection: Connection, /, name: str, *, file: str | None, workspace: s
 
     The server's file is the one that the repository's newest session has read.
     """
-    from oah.cli.repositories.repository_entries import RepositoryEntries
-
     entry = RepositoryEntries(connection.client, workspace).read(name)
     path, text = (file, _read_local_file(file)) if file else _fetch_server_file(connection.client, name, workspace)
     environment = _resolve(name, entry, path, text, connection.get_workspace(workspace)["defaults"])
@@ -65,8 +66,6 @@ def _format_value(setting: Setting) -> str:
 
 
 def _read_local_file(path: str) -> str:
-    from oah.core.specs.environment_file import read_file_text
-
     return read_file_text(path, read_bytes(path, limit=MAX_FILE_BYTES))
 
 
@@ -83,10 +82,6 @@ def _fetch_server_file(client: Client, name: str, workspace: str | None) -> tupl
 
 
 def _resolve(name: str, entry: Entry, path: str, text: str, defaults: dict[str, Any]) -> RepositoryEnvironment:
-    from oah.core.model.repositories.repository import GitRepository, from_stored
-    from oah.core.policy.repositories.repository_environment import resolve_environment
-    from oah.core.specs.environment_file import parse_environment_file
-
     return resolve_environment(
         from_stored(GitRepository, {**entry, "name": name}),
         parse_environment_file(path, text, with_places=True),
@@ -131,10 +126,6 @@ def try_(
 
     With --review, the watch's agent reviews a pull request, which may be an old one. The review is printed, not posted.
     """
-    from oah.cli.commands.admin.review_trial import try_review
-    from oah.cli.repositories.repository_entries import RepositoryEntries
-    from oah.cli.repositories.repository_trial import Trial
-
     if review is not None:
         if ref or agent != "exec":
             raise click.UsageError("--review cannot be combined with --ref or --agent")
@@ -179,9 +170,6 @@ def _print_outcome(result: documents.RunResult, *, has_check: bool) -> None:
 @pass_connection
 def export(connection: Connection, /, *, workspace: str | None, as_json: bool) -> None:
     """Print all repositories and watches as a file for `oah apply`. Secrets appear by name."""
-    from oah.cli.repositories.repository_entries import RepositoryEntries, warn_of_plain_credentials
-    from oah.core.policy.repositories.manifest import format_manifest
-
     entries = RepositoryEntries(connection.client, workspace).read_all()
     warn_of_plain_credentials(entries)
     if as_json:

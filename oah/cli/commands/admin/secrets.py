@@ -1,7 +1,6 @@
 """`oah secret`: manage a workspace's secrets."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
@@ -9,9 +8,7 @@ from oah.cli.display.output import Column, emit_json, field, format_age, json_op
 from oah.cli.parsing.arguments import read_credential, workspace_option
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 _COLUMNS: Sequence[Column[documents.Secret]] = (
     ("SECRET", field("name")),

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -13,9 +13,8 @@ from oah.cli.parsing.arguments import INPUT_FILE, WORKTREE, Choice, omit_unset, 
 from oah.cli.parsing.spec_options import STRATEGIES, Spec, merge_specs, session_options, to_host_list
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
+lazy from oah.core.policy.runs.answer_schema import normalize_answer_rule
 
 _COLUMNS: Sequence[Column[documents.Workspace]] = (
     ("WORKSPACE", field("id")),
@@ -89,8 +88,6 @@ def show(connection: Connection, /, workspace: str, *, as_json: bool) -> None:
 
 
 def _load_answer_rules(file: str) -> list[Any]:
-    from oah.core.policy.runs.answer_schema import normalize_answer_rule
-
     try:
         rules = json.loads(read_file(file))
     except (ValueError, RecursionError) as error:

@@ -1,7 +1,7 @@
 """`oah dead-letter` and `oah quarantine`: inspect and resolve permanent failures."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -20,9 +20,7 @@ from oah.cli.errors import Exit, print_error
 from oah.cli.parsing.arguments import PAST_TIME, limit_option, omit_unset, workspace_option
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 KINDS = ("run", "message", "outbox", "poison")
 _COLUMNS: Sequence[Column[documents.DeadLetter]] = (

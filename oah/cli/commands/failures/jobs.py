@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -14,9 +14,8 @@ from oah.cli.errors import Exit, print_error
 from oah.cli.parsing.arguments import DURATION, limit_option, omit_unset
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.runtime.gc_tuning import pause_gc
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.bootstrap.maintenance.jobs import run_job_worker
+lazy from oah.core import documents
 
 _STATES = ("queued", "running", "completed", "failed", "cancelled")
 _COLUMNS: Sequence[Column[documents.Job]] = (
@@ -105,8 +104,6 @@ def run_(ctx: click.Context, /) -> None:
     """
     with pause_gc():
         settings = load_server_settings()
-        from oah.bootstrap.maintenance.jobs import run_job_worker
-
         ctx.exit(run_job_worker(settings))
 
 

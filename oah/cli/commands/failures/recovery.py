@@ -1,15 +1,12 @@
 """`oah recovery`: report on runs that lost their worker."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
 from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_fields, print_table
 from oah.cli.server_access.connection import Connection, pass_connection
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 _COLUMNS: Sequence[Column[documents.Run]] = (
     ("RUN", field("id")),

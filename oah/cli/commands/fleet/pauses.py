@@ -2,16 +2,13 @@
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
 
 import click
 
 from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_list
 from oah.cli.display.unknown_pool import is_unknown_pool
 from oah.cli.server_access.connection import Connection, pass_connection
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 _KINDS = click.Choice(["workspace", "pool", "profile", "session", "all"])
 _PAUSE_COLUMNS: Sequence[Column[documents.Pause]] = (

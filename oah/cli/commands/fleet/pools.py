@@ -1,7 +1,6 @@
 """`oah pool`: inspect pool load and capacity."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
@@ -21,9 +20,7 @@ from oah.cli.display.output import (
 from oah.cli.errors import print_warning
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 POOL_COLUMNS: Sequence[Column[documents.Pool]] = (
     ("POOL", field("pool")),

@@ -3,7 +3,7 @@
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -26,11 +26,12 @@ from oah.cli.server_access.connection import Connection, get_cli_actor, pass_con
 from oah.cli.server_access.direct import direct_broker, direct_option, direct_store
 from oah.cli.server_access.needs import Need, needs
 from oah.errors import Forbidden
-
-if TYPE_CHECKING:
-    from oah.client import Client
-    from oah.core import documents
-    from oah.settings import Settings
+lazy from oah.client import Client
+lazy from oah.core import documents
+lazy from oah.core.model.ids import SessionId
+lazy from oah.core.policy.recovery.ready_faults import FAULT_DESCRIPTIONS, LEADER_ONLY_FAULTS, Fault
+lazy from oah.services.recovery.queue_repair import QueueRepair, get_session_ownership
+lazy from oah.settings import Settings
 
 _MAX_LISTED = 5
 
@@ -106,9 +107,6 @@ def _fetch_placement(client: Client, session_id: str) -> dict[str, Any]:
 
 
 def _inspect_directly(settings: Settings, session_id: str) -> dict[str, Any]:
-    from oah.core.model.ids import SessionId
-    from oah.services.recovery.queue_repair import get_session_ownership
-
     name = SessionId(session_id)
     with direct_store(settings) as store, direct_broker(settings) as broker:
         session = store.sessions.get_session(name, None)
@@ -165,8 +163,6 @@ def _scan_via_api(connection: Connection, *, dry_run: bool, reconcile: bool) -> 
 
 
 def _scan_directly(settings: Settings, *, dry_run: bool, reconcile: bool) -> Iterator[documents.QueueScan]:
-    from oah.services.recovery.queue_repair import QueueRepair
-
     with direct_store(settings) as store, direct_broker(settings) as broker:
         ready = QueueRepair(store, broker, lease=settings.lease, pause=time.sleep)
         cursor: str | None = None
@@ -208,8 +204,6 @@ class _RepairSummary:
 
     def find_unrepaired(self) -> set[str]:
         """Return the sessions that still have faults."""
-        from oah.core.policy.recovery.ready_faults import LEADER_ONLY_FAULTS
-
         return {
             name
             for fault, names in self.faults.items()
@@ -230,8 +224,6 @@ class _RepairSummary:
 
     def format_lines(self) -> Iterator[str]:
         """Yield the totals as lines of text."""
-        from oah.core.policy.recovery.ready_faults import FAULT_DESCRIPTIONS, Fault
-
         sessions, owners, entries = (self.scanned[part] for part in ("sessions", "owners", "ready"))
         yield f"{sessions} session(s) with queued runs, {owners} owner(s), {entries} ready entries checked"
         for fault, names in self.faults.items():

@@ -1,7 +1,7 @@
 """`oah rollout`: manage rolling restarts."""
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -10,9 +10,7 @@ from oah.cli.display.output import Column, emit_json, field, format_age, json_op
 from oah.cli.errors import Exit, print_error
 from oah.cli.parsing.arguments import DURATION, limit_option, omit_unset
 from oah.cli.server_access.connection import Connection, pass_connection
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 _COLUMNS: Sequence[Column[documents.Rollout]] = (
     ("ROLLOUT", field("id")),

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -24,9 +24,8 @@ from oah.cli.parsing.arguments import DURATION
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
 from oah.cli.supervisor.worker_pool import supervise_pool
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.bootstrap.isolation.sandbox import require_sandbox
+lazy from oah.core import documents
 
 
 def _cordon_cell(worker: documents.Worker) -> Any:
@@ -252,8 +251,6 @@ def supervise(ctx: click.Context, /, *, workers: int, slots: int | None, **optio
     The controller must use OAH_SCALE__TARGET=processes and share this data directory. Crashed workers are restarted.
     Ctrl-C drains all workers.
     """
-    from oah.bootstrap.isolation.sandbox import require_sandbox
-
     settings = load_server_settings(worker=options)
     require_sandbox(settings)
     ctx.exit(supervise_pool(settings, workers=workers, slots=slots))

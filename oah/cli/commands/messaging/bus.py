@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping
 from dataclasses import asdict
-from typing import TYPE_CHECKING
 
 import click
 
@@ -13,9 +12,11 @@ from oah.cli.doctor.bus import build_status_document
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.errors import NotFound
 from oah.runtime.gc_tuning import pause_gc
-
-if TYPE_CHECKING:
-    from oah.bus.sql.operations import BusOperations
+lazy from oah.bus.sql.application import ApplicationDatabase
+lazy from oah.bus.sql.operations import BusOperations
+lazy from oah.bus.transports import list_setup_commands
+lazy from oah.features.bus.doctor import PROBE_STREAM, RELAY_STREAMS
+lazy from oah.features.bus.process import run_relay
 
 _TRACE_FIELDS = ("at", "role", "box", "kind", "state", "target", "attempts", "duplicates", "error_code")
 _database_option = click.option(
@@ -98,9 +99,6 @@ def setup(connection: Connection, /, *, as_json: bool) -> None:
     The broker is the one in OAH_BUS__URL, and only RocketMQ needs any. An application gets its own commands from
     setup_commands() of its Caller or Runtime.
     """
-    from oah.bus.transports import list_setup_commands
-    from oah.features.bus.doctor import PROBE_STREAM, RELAY_STREAMS
-
     url = connection.settings.bus.url
     commands = list_setup_commands(url.get_secret_value(), [*RELAY_STREAMS, PROBE_STREAM]) if url else []
     if as_json:
@@ -117,13 +115,8 @@ def relay_run(ctx: click.Context, /) -> None:
     """Run the relay, which turns bus requests into runs."""
     with pause_gc():
         settings = load_server_settings()
-        from oah.features.bus.process import run_relay
-
         ctx.exit(run_relay(settings))
 
 
 def _open(url: str) -> BusOperations:
-    from oah.bus.sql.application import ApplicationDatabase
-    from oah.bus.sql.operations import BusOperations
-
     return BusOperations(ApplicationDatabase.from_url(url))

@@ -3,7 +3,7 @@
 import json
 import socket
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -13,9 +13,8 @@ from oah.cli.parsing.arguments import ADDRESS, DURATION
 from oah.cli.server_access.connection import is_local, load_client_settings, resolve_api_key
 from oah.core.policy.isolation.egress import is_loopback
 from oah.errors import Unavailable
-
-if TYPE_CHECKING:
-    from oah.settings import Settings
+lazy from oah.settings import Settings
+lazy from oah.tls import create_client_context
 
 _MAX_LINE_BYTES = 65_536
 
@@ -66,8 +65,6 @@ def _connect(host: str, port: int, settings: Settings, timeout: float) -> dict[s
 
 def _handshake(host: str, port: int, settings: Settings, timeout: float, credentials: dict[str, str]) -> dict[str, Any]:
     """Perform the NATS INFO, CONNECT, PING and PONG exchange. Raises `OSError` or `ValueError`."""
-    from oah.tls import create_client_context
-
     section = settings.gateway
     options = {"verbose": False, "pedantic": False, "lang": "oah", "version": "1", **credentials}
     with socket.create_connection((host, port), timeout) as plain:

@@ -1,8 +1,9 @@
 """`oah mailbox` and `oah message`: manage mailboxes, and send, receive and trace messages."""
 
+import base64
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -29,10 +30,8 @@ from oah.cli.parsing.arguments import (
     workspace_option,
 )
 from oah.cli.server_access.connection import Connection, pass_connection
-
-if TYPE_CHECKING:
-    from oah.client.mailboxes import Message
-    from oah.core import documents
+lazy from oah.client.mailboxes import Message
+lazy from oah.core import documents
 
 PRIORITIES = ("normal", "urgent", "critical")
 _COLUMNS: Sequence[Column[documents.Mailbox]] = (
@@ -398,8 +397,6 @@ def _write_message(message: Message, output: Path | None, *, as_json: bool) -> N
 
 def _message_document(message: Message) -> dict[str, object]:
     """Convert a message for JSON output, with its payload as UTF-8 text or base64."""
-    import base64
-
     payload: bytes = message["payload"]
     rest = {name: value for name, value in message.items() if name != "payload"}
     try:

@@ -3,17 +3,19 @@
 import importlib.util
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from oah.cli.display.output import emit_json
 from oah.cli.server_access.connection import Connection, load_client_settings, pass_plain_connection
 from oah.errors import InvalidRequest
-
-if TYPE_CHECKING:
-    from oah.settings import Settings
-    from oah.slack.bridge import BridgeConfig
+lazy from oah.runtime.logging import configure
+lazy from oah.runtime.signals import ShutdownSignals
+lazy from oah.settings import Settings
+lazy from oah.slack.bridge import Bridge, BridgeConfig
+lazy from oah.slack.manifest import build_manifest
+lazy from oah.slack.rules.access import AccessRules
 
 _CHANNEL = re.compile(r"([CG][A-Z0-9]+)(?:=(.+))?")
 _USER = re.compile(r"[UW][A-Z0-9]+|[^\s@]+@[^\s@]+")
@@ -28,8 +30,6 @@ def slack() -> None:
 @click.option("--name", default="oah", show_default=True, help="Name of the app, by which people mention it.")
 def manifest(name: str) -> None:
     """Print the manifest from which you create the Slack app."""
-    from oah.slack.manifest import build_manifest
-
     emit_json(build_manifest(name))
 
 
@@ -52,13 +52,8 @@ def run(connection: Connection, /, *, check: bool, **options: Any) -> None:
 
     It needs OAH_SLACK__BOT_TOKEN, OAH_SLACK__APP_TOKEN and an API key. Run only one process for each Slack app.
     """
-    from oah.runtime.logging import configure
-    from oah.runtime.signals import ShutdownSignals
-
     if importlib.util.find_spec("slack_sdk") is None:
         raise InvalidRequest("the Slack bridge needs the slack extra", hint='install OAH from its clone as ".[slack]"')
-    from oah.slack.bridge import Bridge
-
     settings = load_client_settings()
     config = _build_config(settings, connection.url, **options)
     configure(process="slack", level=settings.log_level, form=settings.log_format)
@@ -74,9 +69,6 @@ def run(connection: Connection, /, *, check: bool, **options: Any) -> None:
 def _build_config(
     settings: Settings, url: str, *, channels: Sequence[str], users: Sequence[str], anyone: bool, max_cost: float | None
 ) -> BridgeConfig:
-    from oah.slack.bridge import BridgeConfig
-    from oah.slack.rules.access import AccessRules
-
     if anyone and users:
         raise click.UsageError("--anyone and --user cannot be combined")
     if invalid := [each for each in users if not _USER.fullmatch(each)]:

@@ -2,16 +2,14 @@
 
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from oah.cli.display.output import Column, emit_json, field, format_age, json_option, print_item, print_list
 from oah.cli.parsing.arguments import DURATION, omit_unset, workspace_option
 from oah.cli.server_access.connection import Connection, pass_connection
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 
 def _format_last_attempt(delivery: documents.WebhookDelivery) -> str:

@@ -4,7 +4,7 @@ import os
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from oah.cli.commands.start.provider_settings import has_key_helper
 from oah.cli.commands.start.user_settings import (
@@ -16,6 +16,7 @@ from oah.cli.commands.start.user_settings import (
 from oah.cli.display.notices import print_once
 from oah.cli.errors import print_warning
 from oah.core.model.providers.provider_rules import ProviderRules
+from oah.core.model.sessions.settings_layout import SettingsLayout
 from oah.core.parsing.hosts import format_host
 from oah.core.parsing.masking import mask_text
 from oah.core.policy.isolation.hosts import allows, expand, find_endpoint
@@ -30,11 +31,8 @@ from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.core.policy.providers.choice import UserProvider
 from oah.core.policy.providers.resolution import resolve_provider
 from oah.errors import InvalidRequest
-
-if TYPE_CHECKING:
-    from oah.core import documents
-    from oah.core.dialogue.config.profile import Profile
-    from oah.core.model.sessions.settings_layout import SettingsLayout
+lazy from oah.core import documents
+lazy from oah.core.dialogue.config.profile import Profile, build_provider_rules
 
 _PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
 _INHERITED = (
@@ -57,8 +55,6 @@ class CallerEnvironment:
     """The user's variables and settings for one agent. `profile` is None if only the workers know the agent."""
 
     def __init__(self, agent: str, profile: Profile | None) -> None:
-        from oah.core.dialogue.config.profile import build_provider_rules
-
         self._agent = agent
         self._names = profile.provider_env if profile else ()
         self._rules = build_provider_rules(profile) if profile else ProviderRules()

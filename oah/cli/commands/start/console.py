@@ -2,11 +2,16 @@
 
 import sys
 from urllib.parse import urlencode
+lazy import webbrowser
 
 import click
 
 from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
+from oah.runtime.project_data import find_project
+from oah.runtime.running_stack import read_published_settings
+lazy from oah.cli.commands.start.local_profiles import InstalledAgents
+lazy from oah.cli.data.placement import find_private_data_dir
 
 
 @click.command()
@@ -19,8 +24,6 @@ def console(connection: Connection, /, *, no_open: bool) -> None:
     The printed link works once, within five minutes, and grants the permissions of your API key. Without a server, this
     opens the project's private one, which then stays for an idle hour.
     """
-    import webbrowser
-
     code = connection.client.create_login_code()["code"]
     link = f"{connection.url}/console/" + (f"#/login?code={code}" if code else "")
     project = _describe_project(connection) if code else {}
@@ -32,11 +35,6 @@ def console(connection: Connection, /, *, no_open: bool) -> None:
 
 def _describe_project(connection: Connection) -> dict[str, str]:
     """Name the project if the server is its own. A private server has no workers yet, so also name its agents."""
-    from oah.cli.commands.start.local_profiles import InstalledAgents
-    from oah.cli.data.placement import find_private_data_dir
-    from oah.runtime.project_data import find_project
-    from oah.runtime.running_stack import read_published_settings
-
     project = {"project": str(find_project())}
     if connection.is_private:
         installed = InstalledAgents(find_private_data_dir())

@@ -4,7 +4,7 @@ import os
 import shutil
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -16,13 +16,13 @@ from oah.cli.server_access.session_keys import find_by_key
 from oah.core.model.fields import SETTING_OPTIONS
 from oah.errors import Conflict, InvalidRequest, OahError
 from oah.runtime.project_data import find_checkout
-
-if TYPE_CHECKING:
-    from oah.cli.commands.start.exec_options import ExecOptions
-    from oah.cli.commands.start.exec_server import ExecServer
-    from oah.cli.parsing.spec_options import Spec
-    from oah.client import Client
-    from oah.core import documents
+lazy from oah.cli.commands.start.exec_options import ExecOptions
+lazy from oah.cli.commands.start.exec_server import ExecServer
+lazy from oah.cli.parsing.spec_options import Spec
+lazy from oah.cli.repositories.local_worktree import has_uncommitted_changes
+lazy from oah.cli.repositories.unpushed_work import find_unpushed_work
+lazy from oah.client import Client
+lazy from oah.core import documents
 
 
 def open_session(server: ExecServer, options: ExecOptions) -> tuple[documents.Session, bool]:
@@ -154,16 +154,12 @@ def _find_repository(named: str) -> str:
 
 
 def _warn_about_uncommitted(repository: Path) -> None:
-    from oah.cli.repositories.local_worktree import has_uncommitted_changes
-
     if has_uncommitted_changes(repository):
         print_warning(f"the worktree starts at the last commit, without your uncommitted changes in {repository}")
 
 
 def _check_hand_off(client: Client, repository: Spec, workspace: str | None) -> None:
     """Raise Conflict if this checkout has commits on the session's branch that the server lacks. Warn of edits."""
-    from oah.cli.repositories.unpushed_work import find_unpushed_work
-
     checkout = find_checkout(Path.cwd())
     if checkout is None or shutil.which("git") is None:
         return

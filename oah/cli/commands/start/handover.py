@@ -3,7 +3,6 @@
 import os
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from oah.cli.commands.start.caller_environment import CallerEnvironment
 from oah.cli.commands.start.local_profiles import find_profile, stamp_program
@@ -13,9 +12,7 @@ from oah.cli.supervisor.control import Handover
 from oah.core.model.sessions.user_environment import EnvironmentChoice
 from oah.core.policy.providers.caller_keys import CallerKeys
 from oah.runtime.exec_records import ExecRecords
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 
 def build_handover(session: documents.Session, data_dir: Path) -> Handover:

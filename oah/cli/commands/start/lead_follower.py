@@ -3,7 +3,7 @@
 import queue
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import click
 
@@ -12,10 +12,8 @@ from oah.cli.commands.work.usage import describe_usage
 from oah.cli.display.output import format_cell
 from oah.errors import Unavailable
 from oah.runtime.threads import start_thread
-
-if TYPE_CHECKING:
-    from oah.client import Client, Event
-    from oah.core import documents
+lazy from oah.client import Client, Event
+lazy from oah.core import documents
 
 _POLL_SECONDS = 1.0
 _STOP_SECONDS = 30

@@ -9,6 +9,9 @@ from oah.cli.errors import print_warning
 from oah.cli.parsing.arguments import read_credential
 from oah.cli.server_access.connection import RETRIES, Connection, is_local
 from oah.errors import NotFound
+lazy from oah.cli.commands.start.browser_login import fetch_key
+lazy from oah.client import Client
+lazy from oah.runtime.credentials import Credentials, credentials_path, load_credentials, save_credentials
 
 _CONSOLE_PAGE = re.compile(r"(?<!/)/console/?(#.*)?$")
 
@@ -24,10 +27,6 @@ def login(url: str | None, *, sso: bool, workspace: str | None) -> None:
     of the current project take precedence over the login, and `oah exec` stays with a project's own sessions. With
     --sso, URL defaults to that of the last login.
     """
-    from oah.cli.commands.start.browser_login import fetch_key
-    from oah.client import Client
-    from oah.runtime.credentials import Credentials, credentials_path, load_credentials, save_credentials
-
     if workspace is not None and not sso:
         raise click.UsageError("--workspace needs --sso")
     url = load_credentials().url if url is None and sso else url
@@ -58,8 +57,6 @@ def login(url: str | None, *, sso: bool, workspace: str | None) -> None:
 @click.argument("url", required=False)
 def logout(url: str | None) -> None:
     """Forget the key of URL, or of the last login."""
-    from oah.runtime.credentials import Credentials, load_credentials, save_credentials
-
     stored = load_credentials()
     url = _locate_api(url) if url else stored.url
     if url not in stored.keys:

@@ -4,7 +4,7 @@ import contextlib
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import Any, TypedDict
 
 import click
 
@@ -18,10 +18,8 @@ from oah.core.dialogue.protocol.forms import FORM_ACTIONS
 from oah.core.model.runs.question import Choice, Question, question_from_dict
 from oah.core.policy.runs import auto_answer
 from oah.errors import Conflict, InvalidRequest
-
-if TYPE_CHECKING:
-    from oah.client import Client, Event
-    from oah.core import documents
+lazy from oah.client import Client, Event
+lazy from oah.core import documents
 
 _OUTPUT_FIELDS = ("error", "message", "stderr", "formatted_output", "output", "text")
 _LISTED_CHOICE = re.compile(r"\W*(?P<key>\d)\. (?P<words>.+)")

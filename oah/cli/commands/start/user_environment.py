@@ -7,7 +7,7 @@ import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from oah.cli.commands.start.caller_environment import find_checkout, has_settings_directory
 from oah.cli.commands.start.user_settings import ALLOW_RULES, find_settings_directory
@@ -28,6 +28,7 @@ from oah.core.dialogue.user_extensions import (
     list_server_variables,
     list_toml_servers,
 )
+from oah.core.model.sessions.settings_layout import SettingsLayout
 from oah.core.model.sessions.user_configuration import OwnPermissions, UserConfiguration
 from oah.core.model.sessions.user_environment import EnvironmentChoice, EnvironmentMode, UserEnvironment
 from oah.core.parsing.text import decode_text
@@ -37,12 +38,9 @@ from oah.errors import InvalidRequest
 from oah.files.checkouts import is_checkout
 from oah.runtime.credentials import credentials_path
 from oah.runtime.project_data import find_shared_git_dir, projects_directory
-
-if TYPE_CHECKING:
-    from oah.cli.commands.start.exec_options import ExecOptions
-    from oah.core import documents
-    from oah.core.dialogue.config.profile import Profile
-    from oah.core.model.sessions.settings_layout import SettingsLayout
+lazy from oah.cli.commands.start.exec_options import ExecOptions
+lazy from oah.core import documents
+lazy from oah.core.dialogue.config.profile import Profile, build_provider_rules
 
 _INHERITED_ENTRIES = ("env", "mcp_servers", "developer_instructions")
 """The entries of the user's settings files that are read here."""
@@ -213,8 +211,6 @@ class UserEnvironmentReader:
 
         These include the provider variables, which are passed separately if they match the session's provider.
         """
-        from oah.core.dialogue.config.profile import build_provider_rules
-
         yield from (*self._session["env"], *self._profile.provider_env, *_PROXY_VARIABLES)
         yield from build_provider_rules(self._profile).routing_variables
         if layout := self._profile.user_settings:

@@ -24,6 +24,7 @@ from oah.core.model.providers.provider_rules import MODEL_VARIABLE
 from oah.core.model.sessions.settings_layout import SettingsLayout
 from oah.core.parsing.text import decode_text
 from oah.errors import InvalidRequest
+lazy from oah.adapters.git.user_config import format_config
 
 _PROVIDER_ENTRIES = ("model_provider", "model_providers", "openai_base_url")
 ALLOW_RULES = "rules/*.rules"
@@ -269,8 +270,6 @@ def _describe_unreadable(path: Path, error: OSError) -> InvalidRequest:
 
 def read_git_identity(directory: Path | None) -> dict[str, str]:
     """Return a home file with the user's global name and address. A repository's own identity still overrides it."""
-    from oah.adapters.git.user_config import format_config
-
     command = ("git", "config", "-z", "--show-scope", "--get-regexp", r"^user\.(name|email)$")
     identity = {}
     with suppress(OSError, subprocess.TimeoutExpired):

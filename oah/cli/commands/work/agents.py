@@ -4,7 +4,7 @@ import dataclasses
 import shutil
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -16,9 +16,11 @@ from oah.cli.server_access.needs import Need, needs
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.core.parsing.names import did_you_mean
 from oah.errors import InvalidRequest, NotFound
-
-if TYPE_CHECKING:
-    from oah.core.dialogue.config.profile import Profile
+lazy from oah.adapters.agents.profiles import describe_name_clash, load_profiles, read_catalogue, read_profile
+lazy from oah.adapters.agents.version_probe import VERSION_TIMEOUT, VersionProbe
+lazy from oah.bootstrap.sessions.agent_check import AgentCheckOptions, run_agent_check
+lazy from oah.bootstrap.sessions.agent_path import agent_path
+lazy from oah.core.dialogue.config.profile import Profile
 
 
 @click.group()
@@ -122,9 +124,6 @@ def _print_results(items: list[dict[str, Any]], reports: list[dict[str, Any]]) -
 def _run_agent_check(
     connection: Connection, name: str, env: dict[str, str], home: Path | None, *, converse: bool, timeout: float
 ) -> dict[str, Any]:
-    from oah.bootstrap.sessions.agent_check import AgentCheckOptions, run_agent_check
-    from oah.bootstrap.sessions.agent_path import agent_path
-
     settings = connection.settings
     profiles = _load_profiles(settings.data_dir / PROFILES_DIR)
     if name not in profiles:
@@ -144,9 +143,6 @@ def _run_agent_check(
 
 
 def _list_local_profiles(connection: Connection, *, as_json: bool) -> None:
-    from oah.adapters.agents.version_probe import VERSION_TIMEOUT, VersionProbe
-    from oah.bootstrap.sessions.agent_path import agent_path
-
     settings = connection.settings
     profiles = _load_profiles(settings.data_dir / PROFILES_DIR)
     found = VersionProbe(agent_path(settings)).probe_all(profiles.values(), within=VERSION_TIMEOUT)
@@ -166,15 +162,11 @@ def _list_local_profiles(connection: Connection, *, as_json: bool) -> None:
 
 
 def _check_installed_profiles(directory: Path) -> list[dict[str, Any]]:
-    from oah.adapters.agents.profiles import load_profiles
-
     found = [{**_profile_document(profile), "shipped": True} for profile in load_profiles().values()]
     return found + [_check_profile_file(path) for path in sorted(directory.glob("*.toml"))]
 
 
 def _load_profiles(directory: Path) -> dict[str, Profile]:
-    from oah.adapters.agents.profiles import read_catalogue
-
     catalogue = read_catalogue(directory)
     for warning in catalogue.warnings:
         print_warning(warning)
@@ -182,8 +174,6 @@ def _load_profiles(directory: Path) -> dict[str, Profile]:
 
 
 def _check_profile_file(path: Path) -> dict[str, Any]:
-    from oah.adapters.agents.profiles import describe_name_clash, load_profiles, read_profile
-
     read_bytes(path)  # Refuse a file that is too large.
     try:
         profile = read_profile(path)

@@ -13,7 +13,6 @@ import time
 import tty
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
 import click
 
@@ -23,11 +22,9 @@ from oah.cli.server_access.connection import Connection, pass_connection
 from oah.core.dialogue.frames import Frame, Note, Output, Snapshot
 from oah.core.dialogue.terminal.escapes import EscapeFilter, ModeSet, toggles_alternate_screen
 from oah.errors import OahError, Unavailable
-
-if TYPE_CHECKING:
-    from oah.client import Client
-    from oah.client.terminal import Terminal
-    from oah.core import documents
+lazy from oah.client import Client
+lazy from oah.client.terminal import Terminal
+lazy from oah.core import documents
 
 DETACH = b"\x1d"
 """Ctrl-]."""

@@ -3,17 +3,13 @@
 An answer to the lost attempt would be discarded. The run therefore starts again first, and asks again.
 """
 
-from typing import TYPE_CHECKING
-
 import click
 
 from oah.cli.display.waiting import report_waiting
 from oah.cli.server_access.connection import Connection
 from oah.cli.tasks.interrupted_tasks import find_last_wait, find_lost_wait
 from oah.errors import Conflict
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.core import documents
 
 _QUESTION_FIELDS = ("kind", "text", "choices", "edits")
 

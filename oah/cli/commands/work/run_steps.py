@@ -3,7 +3,6 @@
 import sys
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
 
 import click
 
@@ -16,9 +15,9 @@ from oah.cli.tasks.interrupted_tasks import find_lost_wait
 from oah.cli.tasks.task_choice import can_ask, choose_session, name_session
 from oah.core.parsing.patch import compare_texts
 from oah.errors import Conflict, NotFound, OahError
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.cli.commands.work.lost_questions import restore_question
+lazy from oah.client import OwnRun
+lazy from oah.core import documents
 
 _MAX_CHOICES = 50
 
@@ -64,8 +63,6 @@ def _give_input(
 ) -> None:
     client = connection.client
     if connection.is_private:
-        from oah.cli.commands.work.lost_questions import restore_question
-
         question = restore_question(connection, run_id, question, answers=input_text is not None)
     if input_text is None:
         _show_question(client.run(run_id), as_json=as_json)
@@ -118,8 +115,6 @@ def _choose_waiting_run(connection: Connection, *, answers: bool) -> documents.R
     sessions = [client.session(each) for each in waiting]
     session = sessions[0] if len(sessions) == 1 else choose_session(connection, sessions, "answer which?")
     if connection.is_private:
-        from oah.cli.commands.work.lost_questions import restore_question
-
         restore_question(connection, waiting[session["id"]], None, answers=answers)
     run = client.run(waiting[session["id"]])
     if not _needs_input(run):
@@ -196,8 +191,6 @@ def wait_children(*, timeout: float | None) -> None:
 
     Use this inside a run. The run lends out its slot while it waits, so that its children can use it.
     """
-    from oah.client import OwnRun  # Imported here to keep --help fast.
-
     with OwnRun() as run:
         run.wait_for_children(timeout=timeout)
 

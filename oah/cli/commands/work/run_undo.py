@@ -8,7 +8,6 @@ import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -20,13 +19,11 @@ from oah.cli.display.patch_output import list_files
 from oah.cli.errors import print_warning
 from oah.cli.repositories.local_checkout import open_checkout, run_git
 from oah.cli.repositories.session_change import find_last_executed
+from oah.cli.server_access.connection import Connection
 from oah.cli.tasks.task_choice import show_id
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.errors import Conflict, Forbidden, InvalidRequest, NotFound
-
-if TYPE_CHECKING:
-    from oah.cli.server_access.connection import Connection
-    from oah.core import documents
+lazy from oah.core import documents
 
 _RECENT_RUNS = 50
 

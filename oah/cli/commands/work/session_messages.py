@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -13,9 +13,8 @@ from oah.cli.server_access.connection import Connection, pass_connection
 from oah.cli.server_access.needs import Need, needs
 from oah.core.dialogue.profiles import PROFILES_DIR
 from oah.errors import OahError
-
-if TYPE_CHECKING:
-    from oah.core import documents
+lazy from oah.adapters.agents.profiles import load_profiles
+lazy from oah.core import documents
 
 _MESSAGE_COLUMNS: Sequence[Column[documents.AgentMessage]] = (
     ("MESSAGE", field("id")),
@@ -99,8 +98,6 @@ def wake(connection: Connection, /, session_id: str, *, as_json: bool) -> None:
 
 def _warn_if_undeliverable(connection: Connection, session_id: str) -> None:
     """Warn if this machine's profile of the agent refuses messages. The worker's profile has the final say."""
-    from oah.adapters.agents.profiles import load_profiles
-
     with contextlib.suppress(OahError, OSError):  # The message has been sent, so the command must not fail now.
         agent = connection.client.session(session_id)["agent"]
         profile = load_profiles(connection.settings.data_dir / PROFILES_DIR).get(agent)

@@ -3,7 +3,6 @@
 import math
 from collections.abc import Mapping
 from datetime import UTC, date, datetime
-from typing import TYPE_CHECKING
 
 import click
 
@@ -13,10 +12,8 @@ from oah.cli.server_access.connection import Connection, pass_connection
 from oah.core.model.access.actor import split_key_actor
 from oah.core.parsing.values import parse_timestamp
 from oah.errors import Forbidden, InvalidRequest
-
-if TYPE_CHECKING:
-    from oah.client import Client
-    from oah.core import documents
+lazy from oah.client import Client
+lazy from oah.core import documents
 
 _DAY = Parsed("day", lambda text: parse_timestamp(text, now=datetime.now(UTC), zone=UTC).astimezone(UTC).date())
 _AMOUNTS = (

@@ -5,7 +5,6 @@ In this module, an *ignored* path is a path that git ignores. A child's *change*
 
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING
 
 from oah.core.model.sessions.delegation import (
     Child,
@@ -17,9 +16,7 @@ from oah.core.model.sessions.delegation import (
 )
 from oah.core.policy.sessions.path_rules import Original
 from oah.core.policy.storage.snapshots import REBUILDABLE_NAMES
-
-if TYPE_CHECKING:
-    from oah.core.model.sessions.session import Session
+lazy from oah.core.model.sessions.session import Session
 
 _NOT_COPIED = ("__pycache__", "*.pyc", ".*_cache", ".hypothesis", ".DS_Store", "worktrees", ".worktrees")
 """The ignored names that a child does not copy from its lead: caches, and directories of other checkouts."""

@@ -11,12 +11,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from oah.core.model.sessions.delegation import read_delegated
-
-if TYPE_CHECKING:
-    from oah.core.model.sessions.session import Session
+lazy from oah.core.model.sessions.session import Session
 
 _RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)(?:\((.*)\))?", re.DOTALL)
 _SEARCH_TOOLS = ("Glob", "Grep")

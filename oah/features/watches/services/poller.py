@@ -17,7 +17,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import cache, partial
-from typing import TYPE_CHECKING
 
 from oah.errors import OahError, Unavailable
 from oah.features.watches.model import Watch
@@ -25,13 +24,11 @@ from oah.features.watches.rules import budget
 from oah.features.watches.services.access import ForgeAccess, contain
 from oah.features.watches.services.gauges import WatchGauges
 from oah.features.watches.services.memory import WatchMemory
+from oah.features.watches.services.reconciler import ThreadReconciler
 from oah.features.watches.services.visit import Visit, read_local_state
 from oah.features.watches.sql.definitions import WatchRepository
 from oah.features.watches.sql.threads import ThreadRepository
 from oah.ports.telemetry import Telemetry
-
-if TYPE_CHECKING:
-    from oah.features.watches.services.reconciler import ThreadReconciler
 
 log = logging.getLogger(__name__)
 

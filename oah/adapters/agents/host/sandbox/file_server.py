@@ -20,16 +20,14 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from itertools import islice
+lazy from typing import Any  # Importing `typing` would slow every start.
 
 from oah.adapters.agents.host.lean import signal, socket
 from oah.adapters.agents.host.libc import call
 from oah.adapters.agents.host.sandbox import network, transfers
 from oah.files import operations
 from oah.files.checkouts import is_checkout
-
-TYPE_CHECKING = False  # Importing `typing` would slow every start.
-if TYPE_CHECKING:
-    from typing import Any
+lazy from oah.files import journal
 
 DEADLINE_SECONDS = 10
 """The usual limit of one operation, after which the server ends."""
@@ -133,8 +131,6 @@ def load_operations(*, for_journal: bool) -> tuple[Callable[..., object], ...]:
     """Return a server's operations. Those of the journal need imports that would slow every other server's start."""
     if not for_journal:
         return _OPERATIONS
-    from oah.files import journal  # noqa: PLC0415 - see above
-
     return journal.SANDBOXED
 
 

@@ -1,12 +1,9 @@
 """Give a sandbox its session's own temporary directories. The process must have its own mount namespace."""
 
 import os
+lazy from collections.abc import Sequence
 
 from oah.adapters.agents.host.libc import call
-
-TYPE_CHECKING = False  # not importing `typing` speeds up host startup
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _STORED = {"/tmp": "tmp", "/var/tmp": "var-tmp"}
 """The directories that outlast a sandbox, with their names in the session's storage."""
