@@ -77,7 +77,7 @@ class ChildCheckout:
                 files = SharedFiles(tree=staging.call("g", "mktree").decode().strip(), blob="", directory="")
             else:
                 pack = read_blob(self.blobs, files["blob"])
-                partial = "yes" * (files.get("is_partial", False) and not self.is_clone)
+                partial = "yes" if files.get("is_partial", False) and not self.is_clone else ""
                 create = ("create_repository", "sha256" if len(files["tree"]) == _SHA256_DIGITS else "sha1", partial)
                 staging.call_all(create, ("store_pack", partial), *self._connect_history(files), stdin=pack)
         if start:

@@ -32,7 +32,7 @@ def read_command_records(
     trees: Trees, directory: str, session_id: str, changes: Mapping[str, SessionPatch]
 ) -> list[ApplyRecord]:
     """Convert a session's records. `changes` has the session's newest change in each series."""
-    stems = {series: session_id + "-unapplied" * (series != WHOLE) for series in changes}
+    stems = {series: session_id + ("-unapplied" if series != WHOLE else "") for series in changes}
     names = [f"{stem}.{end}" for stem in stems.values() for end in ("patch", "json", "sources")]
     files = trees.shell.operate(journal.read_files, directory, [*names, f"{session_id}.digest"])
     digest = files.get(f"{session_id}.digest", b"").decode(errors="replace")

@@ -123,7 +123,7 @@ class WorkingFiles:
         source = f"{self._shell.scratch}.new"
         if written:
             has_new_rules = any(posixpath.basename(path) == _ATTRIBUTES for path in changes)
-            self._shell.call("render_files", tree, source, "yes" * has_new_rules, stdin=join_paths(written))
+            self._shell.call("render_files", tree, source, "yes" if has_new_rules else "", stdin=join_paths(written))
         stamps = {path: self._stamps[path] for path in changes}
         try:
             self._shell.operate(journal.replace, self._shell.top, directory, name, note, source, stamps, written)

@@ -65,7 +65,7 @@ def print_next_steps(tasks: Sequence[documents.Task]) -> None:
     """Say on standard error how many tasks need the user, and which commands deal with them."""
     waiting = [each for each in tasks if each["needs_user"]]
     states = {each["state"] for each in waiting}
-    steps = ["`oah run input` answers a question"] * ("needs_answer" in states)
+    steps = ["`oah run input` answers a question"] if "needs_answer" in states else []
     if ready := [each for each in waiting if each["state"] == "ready"]:
         verb = "publish" if all(each["repository"] for each in ready) else "apply"
         steps.append(f"`oah session diff` and `oah session {verb}` take a diff")
@@ -111,7 +111,7 @@ def describe_counts(counts: Mapping[str, int]) -> str:
 
 def name_some(names: Sequence[str]) -> str:
     """List the first few names."""
-    return ", ".join(names[:_MAX_NAMED]) + f" and {len(names) - _MAX_NAMED} more" * (len(names) > _MAX_NAMED)
+    return ", ".join(names[:_MAX_NAMED]) + (f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else "")
 
 
 def describe_size(diff: documents.DiffSummary | documents.ChangeTotals | None) -> str | None:
@@ -120,7 +120,7 @@ def describe_size(diff: documents.DiffSummary | documents.ChangeTotals | None) -
         return None
     if diff["files"] is None:
         return "unknown"
-    return f"{diff['files']} file{'s' * (diff['files'] != 1)} +{diff['insertions']} -{diff['deletions']}"
+    return f"{diff['files']} file{'s' if diff['files'] != 1 else ''} +{diff['insertions']} -{diff['deletions']}"
 
 
 def format_cost(dollars: float | None) -> str | None:

@@ -56,7 +56,8 @@ def _read_sides(file: FilePatch) -> tuple[str, str]:
     facts = [f"[{line}]" for line in header.split("\n") if line.startswith(("rename from", "deleted file"))]
     if file.mode_note:
         facts.append(f"[{file.mode_note.replace('_', ' ')}]")
-    facts += ["[binary content]"] * file.binary
+    if file.binary:
+        facts.append("[binary content]")
     lines = [" ..." if line.startswith("@@ ") else line for line in hunks.split("\n")[1:]]
     old = [line[1:] for line in lines if line.startswith((" ", "-"))]
     new = [line[1:] for line in lines if line.startswith((" ", "+"))]

@@ -125,8 +125,12 @@ def write_question(run: documents.Run, number: int, question: Question, console:
         }
         for index, each in enumerate(choices)
     ]
-    blocks = [_write_section(opening), body, *[{"type": "actions", "elements": buttons}] * bool(buttons)]
-    notes = _address(user) + ["An agent that is helping me asks this."] * bool(run["parent_run_id"])
+    blocks = [_write_section(opening), body]
+    if buttons:
+        blocks.append({"type": "actions", "elements": buttons})
+    notes = _address(user)
+    if run["parent_run_id"]:
+        notes.append("An agent that is helping me asks this.")
     if not is_shown_whole(question):
         notes.append(_READ_IN_CONSOLE)
     if takes_text(question):
@@ -139,7 +143,7 @@ def write_question(run: documents.Run, number: int, question: Question, console:
 
 def write_explanation(run: documents.Run, number: int, messages: Sequence[str], console: str) -> list[Post]:
     """Write the agent's messages before a question, in posts that cannot be mistaken for an approval's text."""
-    notes = ["An agent that is helping me writes this."] * bool(run["parent_run_id"])
+    notes = ["An agent that is helping me writes this."] if run["parent_run_id"] else []
     footer = [*notes, "A question follows.", _link_session(console, run["session_id"])]
     return [
         Post(
@@ -185,12 +189,16 @@ def write_reply(
         for number, each in enumerate(texts[:-1])
     ]
     note = wording.describe_end(result, steps, has_started=run["started_at"] is not None)
-    blocks = texts[-1:] + [_write_section(note or "Done. I have nothing to add.")] * bool(note or not texts)
+    blocks = texts[-1:]
+    if note or not texts:
+        blocks.append(_write_section(note or "Done. I have nothing to add."))
     if details := _list_details(run, result):
         blocks.append(_write_small_print(details))
     person = _address(origin.user) if (origin := Origin.decode(run["metadata"])) else []
     facts = [_link_pull_request(result), "" if cost_usd is None else f"Cost: ${cost_usd:.2f}", link]
-    footer = _write_footer(mark_state(run), [*person, *filter(None, facts), *["Mention me to continue."] * (not note)])
+    if not note:
+        facts.append("Mention me to continue.")
+    footer = _write_footer(mark_state(run), [*person, *filter(None, facts)])
     return [*earlier, Post(" ".join([*person, wording.describe_state(run, ())]), [*blocks, footer])]
 
 
@@ -203,7 +211,7 @@ def write_refusal(timestamp: str, error: OahError, *, is_busy: bool = False) -> 
 
 def describe_error(error: OahError) -> str:
     """Return an error's message with its hint."""
-    return error.message + f" ({error.hint})" * bool(error.hint)
+    return f"{error.message} ({error.hint})" if error.hint else error.message
 
 
 def _mark_part(run: documents.Run, number: int) -> str:

@@ -45,7 +45,7 @@ def choose_answer(question: Question, text: str) -> tuple[str, str | None]:
     if takes_text(question):
         return text if choice is None else choice.key, None
     if choice is None:
-        raise InvalidRequest(_NOT_A_CHOICE + _HOW_TO_REFUSE * (question.kind is DialogKind.PERMISSION))
+        raise InvalidRequest(_NOT_A_CHOICE + (_HOW_TO_REFUSE if question.kind is DialogKind.PERMISSION else ""))
     if choice not in _list_allowed(question):
         raise InvalidRequest("I can't take that answer from Slack. Give it in the console.")
     return choice.key, reason

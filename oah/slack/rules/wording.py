@@ -102,13 +102,13 @@ def describe_end(result: documents.RunResult, steps: Sequence[documents.Step], *
 def describe_refusal(error: OahError, *, is_busy: bool) -> str:
     """Return why a mention has started nothing. A refused correction does not hold a publication back."""
     reason = _REFUSALS.get(error.code, f"I can't take this request. Please show this message to {_ADMIN}.")
-    return reason + " The current task goes on without this message. To end it, press Stop above." * is_busy
+    return reason + (" The current task goes on without this message. To end it, press Stop above." if is_busy else "")
 
 
 def _describe_turn(run: documents.Run, ahead: Ahead) -> str:
     if ahead is Ahead.QUEUED:
         return "I'll read this after the request above, which hasn't started yet. To skip that one, press its Cancel."
-    promise = ", and publish nothing until then" * ("publish" in run)
+    promise = ", and publish nothing until then" if "publish" in run else ""
     return f"I'll read this when I finish the current task{promise}. To switch now, press Stop above."
 
 

@@ -167,7 +167,7 @@ def _check_hand_off(client: Client, repository: Spec, workspace: str | None) -> 
     if (work := find_unpushed_work(checkout, url, repository["branch"])) is None:
         return
     if work.commits:
-        commits = f"{work.commits} commit{'s' * (work.commits != 1)}"
+        commits = f"{work.commits} commit{'s' if work.commits != 1 else ''}"
         problem = f"your branch {work.branch} has {commits} that {work.remote} lacks, so the agent would not get them"
         raise Conflict(format_cell(problem), hint=format_cell(f"first run: {work.push_command}"))
     if work.has_edits:

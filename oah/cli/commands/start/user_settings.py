@@ -179,13 +179,13 @@ def _read_permission_lists(
         "blockReadsOutsideWorkingDirectories": blocks,
         "defaultMode": "default" if user.default_mode not in ("", "auto") else None,
     }
-    unused = (
-        ["permissions.allow"] * bool(overridden or blocks)
-        if loaded
-        else [each for each in user.other if each not in inherited]
-    )
-    notices = [f"not using these settings in {path}: {', '.join(unused)}"] * bool(unused)
-    notices += [f"{path} allows reading anywhere, so OAH refuses reads outside the working directory"] * blocks
+    if loaded:
+        unused = ["permissions.allow"] if overridden or blocks else []
+    else:
+        unused = [each for each in user.other if each not in inherited]
+    notices = [f"not using these settings in {path}: {', '.join(unused)}"] if unused else []
+    if blocks:
+        notices.append(f"{path} allows reading anywhere, so OAH refuses reads outside the working directory")
     return UserSettings(
         source=str(path),
         restricts=bool(user.deny or user.ask),
@@ -211,7 +211,7 @@ def _read_prefix_rules(
     used = set(_PROVIDER_ENTRIES if provider.variables else ())
     if MODEL_VARIABLE in provider.variables:
         used.add("model")
-    unused = [f"the allow rules in {root}/rules"] * (allows and ALLOW_RULES not in inherited)
+    unused = [f"the allow rules in {root}/rules"] if allows and ALLOW_RULES not in inherited else []
     if entries := _list_unused(config, inherited, used):
         unused.append(f"these settings in {path}: {', '.join(entries)}")
     return UserSettings(

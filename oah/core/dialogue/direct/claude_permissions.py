@@ -98,7 +98,7 @@ def _list_own_rules(request: Json) -> list[tuple[str, str]]:
         case "Skill":
             skill = get_text(request, "input", "skill").strip()
             name, _, arguments = skill.partition(" ")
-            return [(skill, skill)] * bool(skill) + [(f"{name}:* commands", f"{name}:*")] * bool(arguments)
+            return ([(skill, skill)] if skill else []) + ([(f"{name}:* commands", f"{name}:*")] if arguments else [])
         case _:
             return [(f"{_name_tool(request)} commands", "")]
 

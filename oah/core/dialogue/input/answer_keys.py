@@ -54,7 +54,8 @@ def build_answer_keys(
         by_label = (
             text for name, text in overrides.items() if name.endswith("*") and choice.words.startswith(name[:-1])
         )
-        return AnswerKeys(key=overrides.get(choice.key, next(by_label, choice.key + "\r" * reads_lines)).encode())
+        typed = f"{choice.key}\r" if reads_lines else choice.key
+        return AnswerKeys(key=overrides.get(choice.key, next(by_label, typed)).encode())
     names = line.lower().replace("><", "> <").split()
     if question.free and 0 < len(names) <= _MAX_NAMED_KEYS and all(name in _NAMED_KEYS for name in names):
         return AnswerKeys(moves=tuple(_NAMED_KEYS[name] for name in names))

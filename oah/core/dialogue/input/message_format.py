@@ -41,7 +41,7 @@ def _introduce(name: str) -> str:
     """
     if name == SYSTEM:
         return f"Notice from {SYSTEM}"
-    how = f'with oah\'s send tool, to "{name}"' + ", or in your final reply" * (name == LEAD)
+    how = f'with oah\'s send tool, to "{name}"' + (", or in your final reply" if name == LEAD else "")
     return f"Message from the agent {name}, not from the user (if it needs an answer, give it {how})"
 
 

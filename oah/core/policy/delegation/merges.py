@@ -94,7 +94,7 @@ def summarize_merge(outcome: ApplyReport, *, reverted: Collection[str]) -> Merge
         reworked=_show(outcome.undone),
         restored=sorted({*_show(outcome.restored), *(each for each in merged if each in reverted)}),
         filtered=_show(f"{outcome.copies}/{each}" for each in outcome.filtered),
-        notes=[f"a merge driver has failed: {outcome.driver_errors}"] * bool(outcome.driver_errors),
+        notes=[f"a merge driver has failed: {outcome.driver_errors}"] if outcome.driver_errors else [],
     )
 
 

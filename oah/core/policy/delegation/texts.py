@@ -41,7 +41,8 @@ def describe_result(name: str, run: Run) -> str:
         lines = [f"{name} did not finish ({run.status}{reason}). {_advise(run)}"]
     if run.report.session_diff is not None:
         change = run.report.session_diff.for_lead
-        lines.append(f"Its unapplied work: {_describe_change(change)}." + " Use apply to get it." * bool(change.files))
+        advice = " Use apply to get it." if change.files else ""
+        lines.append(f"Its unapplied work: {_describe_change(change)}.{advice}")
     lines += (f"Warning: {each}" for each in (*run.report.warnings, *(w.message for w in run.report.file_warnings)))
     if reply := run.result:
         lines += ["Its reply:", _shorten_reply(name, reply)]
@@ -195,7 +196,7 @@ def _describe_reworked(paths: Sequence[str]) -> list[str]:
         "You have changed or removed some of its applied lines. Unless you use apply with "
         'from_base="yes", those stay as you have them in'
     )
-    return [f"{sentence}: {_list_paths(paths)}"] * bool(paths)
+    return [f"{sentence}: {_list_paths(paths)}"] if paths else []
 
 
 def list_gaps(
@@ -226,7 +227,9 @@ def list_gaps(
     listed = [f"{text}: {_list_paths(paths)}" for text, paths in gaps.items() if paths]
     if files.get("is_partial"):
         listed.append("the lead has a partial clone, so the child cannot read older versions of files that it lacks")
-    return listed + ["some of the child's Git LFS files are only pointers"] * delivery.has_pointers
+    if delivery.has_pointers:
+        listed.append("some of the child's Git LFS files are only pointers")
+    return listed
 
 
 def describe_postponed(delivery: Postponed) -> str:
@@ -269,7 +272,9 @@ def describe_git_activity(activity: GitActivity) -> list[str]:
         "the child's change lacks its commits on these other branches": activity.branches,
     }
     warnings = [f"{text}: {_list_paths(names)}" for text, names in listed.items() if names]
-    return warnings + ["the child's HEAD no longer descends from the lead's commit"] * activity.has_moved_head
+    if activity.has_moved_head:
+        warnings.append("the child's HEAD no longer descends from the lead's commit")
+    return warnings
 
 
 def select_losses(warnings: Sequence[str]) -> list[str]:
@@ -291,8 +296,8 @@ def _describe_change(change: DiffSummary) -> str:
         return f"a change that could not be captured ({change.error})"
     if not change.files:
         return "no changed files"
-    return f"{change.files} changed file{'s' * (change.files > 1)} (+{change.insertions} -{change.deletions})"
+    return f"{change.files} changed file{'s' if change.files > 1 else ''} (+{change.insertions} -{change.deletions})"
 
 
 def _list_paths(paths: Sequence[str]) -> str:
-    return ", ".join(paths[:_MAX_PATHS]) + f" and {len(paths) - _MAX_PATHS} more" * (len(paths) > _MAX_PATHS)
+    return ", ".join(paths[:_MAX_PATHS]) + (f" and {len(paths) - _MAX_PATHS} more" if len(paths) > _MAX_PATHS else "")

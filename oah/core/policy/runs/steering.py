@@ -40,7 +40,7 @@ def add_steering(text: str, unread: Sequence[Steering], run_id: str) -> str:
 
 def describe_undelivered(count: int) -> str:
     """Return the warning of a run that ends before its model has had all steering text."""
-    return f"the run ended before the model had read {count} steering text{'s' * (count != 1)}"
+    return f"the run ended before the model had read {count} steering text{'s' if count != 1 else ''}"
 
 
 def _fold(text: str) -> list[str]:

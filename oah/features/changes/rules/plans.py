@@ -123,7 +123,7 @@ def _plan_repetition(task: Task, request: StartRequest) -> Publish | Leave:
     if publish is not None and isinstance(plan := plan_publish(task, publish), Publish):
         return plan
     is_outdated = task.member is not None and task.member.options != digest_options(request)
-    return Leave(Result.UNCHANGED, describe(task) + "; its session keeps the earlier options" * is_outdated)
+    return Leave(Result.UNCHANGED, describe(task) + ("; its session keeps the earlier options" if is_outdated else ""))
 
 
 def _plan_amendment(task: Task, work: SessionProgress, request: StartRequest, *, agent: str) -> Start | Amend | Leave:
@@ -137,8 +137,9 @@ def _plan_amendment(task: Task, work: SessionProgress, request: StartRequest, *,
     if (refusal := _protect_preview(task, work, request) or _refuse_after_script(task, work, request)) is not None:
         return refusal
     is_outdated = task.member is not None and task.member.options != digest_options(request)
-    notes = [f"follows a run that has {describe(task)}"] * (task.state in (TaskState.FAILED, TaskState.STOPPED))
-    notes += ["its session keeps the earlier options"] * is_outdated
+    notes = [f"follows a run that has {describe(task)}"] if task.state in (TaskState.FAILED, TaskState.STOPPED) else []
+    if is_outdated:
+        notes.append("its session keeps the earlier options")
     return Amend(cancels=is_busy and request.overlap is Overlap.CANCEL_PREVIOUS, detail="; ".join(notes))
 
 
@@ -286,7 +287,7 @@ def describe_loss(task: Task) -> str:
         return "work that may be unpublished"
     if not task.has_unpublished_work or diff is None or not diff.files:
         return "unfinished work"
-    return f"unpublished work in a diff of {diff.files} file{'s' * (diff.files != 1)}"
+    return f"unpublished work in a diff of {diff.files} file{'s' if diff.files != 1 else ''}"
 
 
 def describe(task: Task) -> str:

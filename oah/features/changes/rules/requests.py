@@ -30,7 +30,7 @@ def select_repositories(patterns: Sequence[str], names: Collection[str], *, stri
     for pattern in dict.fromkeys(patterns):
         matches = {pattern} if pattern in known else set(_filter(unselected, pattern))
         if strict and not matches and not any(_filter(known, pattern)):
-            listed = ", ".join(sorted(known)[:_MAX_NAMED]) + ", ..." * (len(known) > _MAX_NAMED)
+            listed = ", ".join(sorted(known)[:_MAX_NAMED]) + (", ..." if len(known) > _MAX_NAMED else "")
             message = f"no repository matches '{pattern[:80]}'"
             raise InvalidRequest(message, code="unknown_repository", hint=f"known: {listed or '-'}")
         unselected -= matches
