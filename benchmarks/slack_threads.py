@@ -21,7 +21,7 @@ from oah.slack.bridge import BridgeConfig
 from oah.testing.fleet import Fleet
 from tests.support.agents import continuing_agent
 from tests.support.harnesses.slack_team import Team
-from tests.support.mocks.mock_slack import read_mark
+from tests.support.mocks.mock_slack import read_change_link
 
 THREADS = 20
 CALLS_PER_MINUTE = 50
@@ -44,7 +44,7 @@ def measure(team: Team) -> tuple[list[float], dict[str, list[float]]]:
     def answer_and_record(method: str, token: str, given: dict[str, object]) -> object:
         calls[method].append(time.time())
         if method == "chat.postMessage":
-            posted_at[read_mark(given)] = time.time()
+            posted_at[read_change_link(given)] = time.time()
         return answer(method, token, given)
 
     slack.answer = answer_and_record

@@ -55,7 +55,7 @@ class Operations:
         with self._measured("A metered request"):
             for fence in fences:
                 store.usage.list_limits(fence.run_id, DEFAULT_WORKSPACE)
-                store.usage.find_key_hold("digest")
+                store.usage.find_key_throttle("digest")
                 store.usage.record_usage(fence, Usage(input_tokens=1, cost_usd=0.001))
         with self._measured("A step"):
             last = {}

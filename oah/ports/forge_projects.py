@@ -27,7 +27,7 @@ class Project(Protocol):
     """API client for one repository on a server such as GitHub, using one token. Methods raise `AgentError`."""
 
     @property
-    def settle_time(self) -> timedelta:
+    def timestamp_precision(self) -> timedelta:
         """How long after an update of an issue or pull request a second update may leave its timestamp unchanged."""
 
     def list_quotas(self) -> list[Quota]:

@@ -67,7 +67,7 @@ class Ticket(Protocol):
     def admit(self, model: str) -> Forward | Postpone | Refuse:
         """Decide what happens to the request now. Called before each time that it is sent."""
 
-    def hold_key(self, wait: timedelta, message: str) -> None:
+    def throttle_key(self, wait: timedelta, message: str) -> None:
         """Make all workers delay the requests with this request's API key and model for `wait`, after a rate limit.
 
         `message` is the provider's explanation of the limit.

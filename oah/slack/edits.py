@@ -1,7 +1,7 @@
 """Keep the bridge's posts current: show each request's progress, and remove the buttons that are no longer needed.
 
 Slack allows an app about 50 edits a minute. So one queue makes all edits, with a pause after each, and no reply waits
-for it. Nothing is stored. After a restart, a post is found by its mark.
+for it. Nothing is stored. After a restart, a post is found by its tag.
 """
 
 import logging
@@ -87,45 +87,45 @@ class Edits:
         self._open: Collection[str] | None = None
 
     def refresh(self, requests: Mapping[str, Request], questions: Collection[str], posted: Collection[str]) -> None:
-        """Take a pass's requests by the marks of their status posts, and the marks of the open questions."""
-        unfinished = {mark: each for mark, each in requests.items() if not each.run["ended_at"]}
+        """Take a pass's requests by the tags of their status posts, and the tags of the open questions."""
+        unfinished = {tag: each for tag, each in requests.items() if not each.run["ended_at"]}
         with self._lock:
             self._requests = requests
             self._open = {*unfinished, *questions}
-            for mark in (each for each in unfinished if each in posted):
-                self._shown.setdefault(mark, _Shown(unfinished[mark].thread))
+            for tag in (each for each in unfinished if each in posted):
+                self._shown.setdefault(tag, _Shown(unfinished[tag].thread))
         self._start()
 
     def add(self, thread: Thread, timestamp: str, post: Post) -> None:
         """Follow a status or a question that has just been posted."""
         with self._lock:
-            self._shown[post.mark] = _Shown(thread, timestamp, post, state=post)
+            self._shown[post.tag] = _Shown(thread, timestamp, post, state=post)
         self._start()
 
     def read_thread(self, thread: Thread) -> list[Message]:
         """Return a thread's messages, and follow the bridge's posts in it that have buttons or may get them."""
         messages = self._slack.read_thread(thread)
         with self._lock:
-            for message in (each for each in messages if each.bot == self._app.bot and each.marks):
-                mark = message.marks[-1]
-                is_new = message.has_buttons and mark not in self._shown and mark not in self._closed
-                if is_new or (mark in self._shown and self._shown[mark].timestamp is None):
-                    self._shown[mark] = _Shown(thread, message.timestamp, posts.read_post(message))
+            for message in (each for each in messages if each.bot == self._app.bot and each.tags):
+                tag = message.tags[-1]
+                is_new = message.has_buttons and tag not in self._shown and tag not in self._closed
+                if is_new or (tag in self._shown and self._shown[tag].timestamp is None):
+                    self._shown[tag] = _Shown(thread, message.timestamp, posts.read_post(message))
         return messages
 
     @contextmanager
     def answering(self, thread: Thread, question: Message, note: str) -> Iterator[None]:
         """Replace a question's buttons with a note if the block answers it."""
-        mark = question.marks[-1]
+        tag = question.tags[-1]
         with self._lock:
-            self._answering.add(mark)
+            self._answering.add(tag)
         try:
             yield
             with self._lock:
-                self._shown[mark] = _Shown(thread, question.timestamp, posts.read_post(question), note=note)
+                self._shown[tag] = _Shown(thread, question.timestamp, posts.read_post(question), note=note)
         finally:
             with self._lock:
-                self._answering.discard(mark)
+                self._answering.discard(tag)
         self._start()
 
     def _start(self) -> None:
@@ -134,21 +134,21 @@ class Edits:
 
     def _edit_all(self) -> None:
         while (due := self._choose()) is not None:
-            mark, shown, request, is_last = due
+            tag, shown, request, is_last = due
             try:
                 if self._edit(shown, request):
                     self._stopping.wait(self._pause)
             except Unavailable as error:
-                log.warning("cannot edit %s yet: %s", mark, error.message)
+                log.warning("cannot edit %s yet: %s", tag, error.message)
                 self._stopping.wait(self._pause)
                 return
             except OahError as error:
-                log.warning("cannot edit %s, and will not try again: %s", mark, error.message)
+                log.warning("cannot edit %s, and will not try again: %s", tag, error.message)
                 shown.timestamp = ""
             with self._lock:
-                if is_last and self._shown.get(mark) is shown:
-                    del self._shown[mark]
-                    self._closed.append(mark)
+                if is_last and self._shown.get(tag) is shown:
+                    del self._shown[tag]
+                    self._closed.append(tag)
 
     def _choose(self) -> tuple[str, _Shown, Request | None, bool] | None:
         """Return the next post to edit, and whether that is its last edit.
@@ -158,15 +158,15 @@ class Edits:
         read_before = time.monotonic() - _PAUSES_BETWEEN_READS * self._pause
         due = []
         with self._lock:
-            for mark, shown in self._shown.items():
-                request = self._requests.get(mark)
-                is_over = shown.note is not None or (self._open is not None and mark not in self._open)
-                if is_over and mark not in self._answering:
-                    return mark, shown, request, True
+            for tag, shown in self._shown.items():
+                request = self._requests.get(tag)
+                is_over = shown.note is not None or (self._open is not None and tag not in self._open)
+                if is_over and tag not in self._answering:
+                    return tag, shown, request, True
                 if request is not None and shown.timestamp != "" and not self._stopping.is_set():
                     is_same = shown.state == request.write(())
                     if not is_same or (request.run["status"] == "running" and shown.read_at < read_before):
-                        due.append(((is_same, shown.read_at), (mark, shown, request, False)))
+                        due.append(((is_same, shown.read_at), (tag, shown, request, False)))
         return min(due, key=lambda each: each[0])[1] if due else None
 
     def _edit(self, shown: _Shown, request: Request | None) -> bool:

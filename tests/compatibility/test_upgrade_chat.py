@@ -9,7 +9,7 @@ from tests.compatibility import restored, stored_chat, stored_environments
 from tests.compatibility.deployment import short_directory
 from tests.compatibility.stored_chat import END, SCHEDULE
 from tests.compatibility.versions import list_cases
-from tests.support.mocks.mock_slack import read_mark, read_text
+from tests.support.mocks.mock_slack import read_tag, read_text
 
 pytestmark = [pytest.mark.process, pytest.mark.system]
 
@@ -33,7 +33,7 @@ def test_thread_continues_without_a_repeated_post(upgraded):
             team.slack.await_posts(stored["root"], END, 2)
             team.slack.mention("cat log", stored["root"])
             assert read_text(team.slack.await_posts(stored["root"], END, 3)[2]).startswith("first\nsecond\n")
-        marks = [*map(read_mark, team.slack.list_posts(stored["root"]))]
+        marks = [*map(read_tag, team.slack.list_posts(stored["root"]))]
     assert len(marks) == len(set(marks))
 
 

@@ -359,7 +359,7 @@ class MailMachine(RuleBasedStateMachine):
             for seq, lease in group.leases.items()
             if lease.lease_id == lease_id and lease.until is not None and lease.until > self.now
         ]
-        assert self.mail.store.queue_groups.settle_lease(box.id, lease_id, ack=ack, delay=delay * MINUTE) == bool(held)
+        assert self.mail.store.queue_groups.end_lease(box.id, lease_id, ack=ack, delay=delay * MINUTE) == bool(held)
         for group, seq, _ in held:
             message = box.find(seq)
             assert message is not None

@@ -207,7 +207,7 @@ class ChildCheckout:
         merged = own.merge([base], lead_files, (self.name, LEAD))
         marked = trees.list_marked(merged.tree, merged.conflicts, [name_marker(LEAD)])
         replaced = sorted(merged.conflicts.difference(marked, own.list_unwritable(merged.tree)))
-        result = self._settle(trees, own, merged.tree, lead_files, replaced)
+        result = self._keep_leads_versions(trees, own, merged.tree, lead_files, replaced)
         # Git decides later whether these are in the sparse checkout. A partial clone lacks the content of the others.
         different = trees.compare(result, lead_files)
         new = [path for path, (_, entry) in trees.compare(own.tree, result).items() if entry and path not in different]
@@ -216,7 +216,9 @@ class ChildCheckout:
         own.write(result, f"{trees.shell.scratch}.journal/journal", "1-", b"")
         return _Merge(marked, replaced, skipped)
 
-    def _settle(self, trees: Trees, own: WorkingFiles, merged: str, leads: str, conflicts: Sequence[str]) -> str:
+    def _keep_leads_versions(
+        self, trees: Trees, own: WorkingFiles, merged: str, leads: str, conflicts: Sequence[str]
+    ) -> str:
         """Return the merged tree with the lead's version of each conflicting file, and the child's beside it."""
         theirs = trees.list_entries(leads) if conflicts else {}
         entries = {}

@@ -33,7 +33,7 @@ def replay(
 
     doubtful = {}
     for base in sorted(bases, key=lambda each: len([*_list_changed_lines(trees, each, files)])):
-        merged = trees.settle([base], files, newest, "ours")
+        merged = trees.merge_favouring([base], files, newest, "ours")
         files, doubtful[base] = merged.tree, merged.conflicts
     return _mark_conflicts(trees, {base: doubtful[base] for base in bases}, files, newest, labels)
 
@@ -78,7 +78,7 @@ def _mark_conflicts(
 def _list_at_stake(trees: Trees, base: str, files: str, newest: str) -> set[str]:
     """Return the files in which a line of the session depends on which side wins the conflicts."""
     own = {line for _, line in _list_changed_lines(trees, base, newest)}
-    won = trees.settle([base], files, newest, "theirs").tree
+    won = trees.merge_favouring([base], files, newest, "theirs").tree
     return {path for path, line in _list_changed_lines(trees, files, won) if line in own}
 
 

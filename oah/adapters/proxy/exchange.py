@@ -147,7 +147,7 @@ class Exchange:
             return None
         refusal = self._sanitize(refusal, route)
         self._ticket.record_outcome(refusal)
-        if await self._hold_key(response, refusal):
+        if await self._throttle_key(response, refusal):
             return timedelta(0)
         # Programs retry a gateway's 429 for minutes. Google's error has details that let them change the model.
         if refusal.kind is ProviderError.QUOTA and self._ticket.is_model and b"RESOURCE_EXHAUSTED" not in body.start:
@@ -186,7 +186,7 @@ class Exchange:
         failure = None if body.failure is None else self._sanitize(body.failure, route)
         self._ticket.record_outcome(failure)
         if failure is not None:
-            await asyncio.shield(self._hold_key(response, failure))
+            await asyncio.shield(self._throttle_key(response, failure))
 
     def _find_model(self) -> str:
         if bedrock := _BEDROCK_PATH.search(self._head.target):  # A model in the body would be a tool's argument.
@@ -222,7 +222,7 @@ class Exchange:
         while chunk := self._body.read(CHUNK_BYTES):
             yield chunk
 
-    async def _hold_key(self, response: httpx.Response, failure: ProviderFailure) -> bool:
+    async def _throttle_key(self, response: httpx.Response, failure: ProviderFailure) -> bool:
         """After a provider's rate limit, delay further requests with this key and model.
 
         Return whether waiting can help.
@@ -234,7 +234,7 @@ class Exchange:
         if wait is None or response.headers.get("x-should-retry") == "false":
             return False
         self._refusals += 1
-        await asyncio.wrap_future(self._upstream.threads.submit(self._ticket.hold_key, wait, failure.message))
+        await asyncio.wrap_future(self._upstream.threads.submit(self._ticket.throttle_key, wait, failure.message))
         return True
 
     async def _relay(self, response: httpx.Response, body: ResponseBody, keys: KeyFilter) -> None:

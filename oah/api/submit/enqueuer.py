@@ -36,7 +36,7 @@ class Enqueuer(ThreadComponent):
     """Background thread that enqueues committed runs in the broker."""
 
     def __init__(self, store: Store, broker: Broker, clock: Clock, epoch: Callable[[], EpochId | None]) -> None:
-        super().__init__("api-hearing")
+        super().__init__("api-enqueuer")
         self._store = store
         self._broker = broker
         self._clock = clock

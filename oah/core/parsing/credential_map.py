@@ -115,14 +115,14 @@ def _find_in_lines(lines: list[re.Match[bytes]]) -> Iterator[_Span]:
     below_secret = False
     for line in lines:
         fields = list(_SECRET_FIELD.finditer(line.string, *line.span()))
-        yield from (field.span("value") for field in fields if _holds_credential(field))
+        yield from (field.span("value") for field in fields if _may_be_credential(field))
         if _NAMED_LINE.match(line[0]) or line[0].startswith(b'{"'):
             below_secret = any(not field["suffix"] and _OPENS_BLOCK.fullmatch(field["value"]) for field in fields)
         elif below_secret or not _LIST_ITEM.match(line[0]):
             yield line.span()
 
 
-def _holds_credential(field: re.Match[bytes]) -> bool:
+def _may_be_credential(field: re.Match[bytes]) -> bool:
     """Return whether the value of a field that is named like a secret may be a credential.
 
     A plain word counts as one for `PASSWORD` or `PASSWORD_PROD`, but not for `PASSWORD_ENCODER`.

@@ -170,7 +170,7 @@ class Seen:
 
 
 @dataclass(frozen=True, slots=True)
-class SessionMark:
+class SessionSummary:
     """A cheap description of a session, which changes whenever anything happens in it."""
 
     state: str

@@ -100,7 +100,7 @@ class AnswerWriter:
         return [
             each.seq in finished
             if each.verdict is Verdict.ACK
-            else service.settle(
+            else service.end_lease(
                 mailbox_id, each.lease_id, ack=False, delay=each.delay, terminate=each.verdict is Verdict.TERM
             )
             for each in answers

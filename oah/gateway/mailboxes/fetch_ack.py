@@ -64,13 +64,13 @@ class FetchHandler:
         """Acknowledge a fetched message. Raises `NotFound` if this gateway has no valid lease on it for the group."""
         key = (mailbox.id, group, seq)
         lease = self._leases.get(key)
-        settled = lease is not None and await self._settle(mailbox.id, lease)
+        has_ended = lease is not None and await self._acknowledge_covered(mailbox.id, lease)
         if self._leases.get(key) is lease:  # not reached on a store error, so the ACK can be retried
             self._leases.pop(key, None)
-        if not settled:
+        if not has_ended:
             raise NotFound("message not found", hint="its lease has expired or it was already acknowledged")
 
-    async def _settle(self, mailbox_id: MailboxId, last: _Lease) -> bool:
+    async def _acknowledge_covered(self, mailbox_id: MailboxId, last: _Lease) -> bool:
         """Acknowledge a message after those that it covers. Return whether it is now acknowledged."""
         pending = []
         lease: _Lease | None = last
@@ -78,7 +78,7 @@ class FetchHandler:
             pending.append(lease)
             lease = lease.earlier
         for lease in reversed(pending):
-            if await self._mail.call(self._mail.service.settle, mailbox_id, lease.id, ack=True):
+            if await self._mail.call(self._mail.service.end_lease, mailbox_id, lease.id, ack=True):
                 lease.acknowledged = True
         return last.acknowledged
 

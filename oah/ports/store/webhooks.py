@@ -203,7 +203,7 @@ class DeliveryStore(Protocol):
         """
         ...
 
-    def settle_deliveries(
+    def record_results(
         self, webhook_id: str, tried: Sequence[DeliveryAttemptResult], *, pause: timedelta, off_after: int
     ) -> bool:
         """Record a batch's results, and return whether the webhook was disabled.

@@ -16,12 +16,18 @@ from oah.core.model.storage.artifact import (
     is_snapshot_key,
     snapshot_timestamp,
 )
-from oah.core.policy.storage.ownership import Deployment, Mark, Ownership, decide_ownership, is_explained_by_restore
+from oah.core.policy.storage.ownership import (
+    Deployment,
+    Ownership,
+    Registration,
+    decide_ownership,
+    is_explained_by_restore,
+)
 from oah.errors import Conflict, NotFound
 from oah.ports.blobs import Blobs
 from oah.ports.clock import Clock
 from oah.ports.store.maintenance.session_storage import SessionStorageStore
-from oah.services.maintenance.store_marks import StoreMarks
+from oah.services.maintenance.store_registrations import StoreRegistrations
 
 _FORK_TIME = timedelta(minutes=15)
 _SAMPLED_SESSIONS = 20
@@ -60,28 +66,28 @@ class _Listing:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Orphans:
-    """Finds and deletes the blobs that no row refers to, and marks the blob store as this deployment's.
+    """Finds and deletes the blobs that no row refers to, and registers the blob store as this deployment's.
 
     Methods raise Unavailable. `read_creation_time` returns the time in an ID, if it has one.
     """
 
     store: SessionStorageStore
     blobs: Blobs
-    marks: StoreMarks
+    registrations: StoreRegistrations
     clock: Clock
     read_creation_time: Callable[[str], datetime | None]
 
     def find(self, min_age: timedelta, *, retired: Collection[str] = ()) -> Survey:
         """Find the blobs of unknown runs and sessions, and those of closed sessions that name no snapshot.
 
-        Sessions created or closed within `min_age` are left out. A fork writes its blobs before its row. The marks of
-        the `retired` deployments are ignored.
+        Sessions created or closed within `min_age` are left out. A fork writes its blobs before its row. The
+        registrations of the `retired` deployments are ignored.
 
         Raises:
             Conflict: `blobs_not_owned` or `blobs_shared`.
-            NotFound: If a retired deployment has no mark.
+            NotFound: If a retired deployment has no registration.
         """
-        deployment, marks = self.store.read_deployment(), self.marks.read()
+        deployment, registrations = self.store.read_deployment(), self.registrations.read()
         homes = self._list(HOMES_ROOT, "ses_")
         runs = {root: self._list(root, "run_").sizes for root in RUN_ROOTS}
         run_ids = sorted({name for sizes in runs.values() for name in sizes})
@@ -89,7 +95,7 @@ class Orphans:
         unknown = set(self.store.find_unknown_sessions(list(homes.sizes)))
         stored = len(homes.sizes) + len(run_ids)
         known = stored - len(unknown) - len(unknown_runs)
-        _require_ownership(deployment, marks, retired, stored=stored, known=known, sessions=len(homes.sizes))
+        _require_ownership(deployment, registrations, retired, stored=stored, known=known, sessions=len(homes.sizes))
 
         fileless = list(self.store.find_without_files(self._select_older(homes.sizes, min_age), min_age))
         orphans = [Orphan(home_archive_prefix(name), homes.sizes[name]) for name in fileless]
@@ -98,7 +104,7 @@ class Orphans:
         # A closed session with an unrecorded snapshot may have been reopened in a newer copy of the database.
         doubtful = unknown.union(name for name in fileless if name in homes.snapshots)
         written_at = self._list_write_times(doubtful | unknown_runs, homes)
-        has_strangers = marks.get(deployment.id, Mark()).has_strangers
+        has_strangers = registrations.get(deployment.id, Registration()).has_strangers
         is_explained = is_explained_by_restore(deployment.restored_at, written_at) and not has_strangers
         return Survey(
             orphans=sorted(orphans, key=lambda each: each.prefix),
@@ -123,30 +129,34 @@ class Orphans:
             for key in list(self.blobs.keys(orphan.prefix)):
                 self.blobs.delete(key)
         for deployment_id in retired:
-            self.marks.delete(deployment_id)
+            self.registrations.delete(deployment_id)
         return deleted
 
-    def is_marked(self) -> bool:
-        """Return whether the store has this deployment's mark."""
-        return self.store.read_deployment().id in self.marks.read()
+    def is_registered(self) -> bool:
+        """Return whether the store has this deployment's registration."""
+        return self.store.read_deployment().id in self.registrations.read()
 
-    def mark_store(self) -> bool:
+    def register_store(self) -> bool:
         """Record that this deployment uses the store, and return whether it does.
 
         A store is never marked if it has sessions or runs, and the database knows none of them.
         """
         deployment = self.store.read_deployment()
-        mark = self.marks.read().get(deployment.id)
+        registration = self.registrations.read().get(deployment.id)
         homes = self._list(HOMES_ROOT, "ses_")
         unknown = set(self.store.find_unknown_sessions(list(homes.sizes)))
-        if mark is None and len(unknown) == len(homes.sizes) and self._is_foreign(unknown_sessions=len(unknown)):
+        if (
+            registration is None
+            and len(unknown) == len(homes.sizes)
+            and self._is_foreign(unknown_sessions=len(unknown))
+        ):
             return False
         # Retention may have deleted a session's blobs and then its row since the listing.
         saved = self._select_older(unknown.intersection(homes.snapshots), _FORK_TIME)
         strangers = [name for name in saved if any(self.blobs.keys(home_archive_prefix(name)))]
         is_explained = is_explained_by_restore(deployment.restored_at, self._list_write_times(strangers, homes))
-        had_strangers = mark is not None and mark.has_strangers
-        self.marks.write(deployment, has_strangers=bool(strangers) and (had_strangers or not is_explained))
+        had_strangers = registration is not None and registration.has_strangers
+        self.registrations.write(deployment, has_strangers=bool(strangers) and (had_strangers or not is_explained))
         return True
 
     def has_recent_files(self) -> bool:
@@ -157,12 +167,15 @@ class Orphans:
     def _is_foreign(self, *, unknown_sessions: int) -> bool:
         """Return whether the blob store seems to belong to another database, judging by the runs in it.
 
-        Call this only if the store has neither this deployment's mark nor any of its sessions.
+        Call this only if the store has neither this deployment's registration nor any of its sessions.
         """
         run_ids = sorted({name for root in RUN_ROOTS for name in self._list(root, "run_").sizes})
         known = len(run_ids) - len(list(self.store.find_unknown_runs(run_ids)))
         stored = unknown_sessions + len(run_ids)
-        return decide_ownership(is_marked=False, other_marks=0, stored=stored, known=known) is Ownership.FOREIGN
+        return (
+            decide_ownership(is_registered=False, other_registrations=0, stored=stored, known=known)
+            is Ownership.FOREIGN
+        )
 
     def _select_older(self, names: Collection[str], age: timedelta) -> list[str]:
         cutoff = self.clock.now() - age
@@ -189,18 +202,20 @@ class Orphans:
 
 def _require_ownership(
     deployment: Deployment,
-    marks: Mapping[str, Mark],
+    registrations: Mapping[str, Registration],
     retired: Collection[str],
     *,
     stored: int,
     known: int,
     sessions: int,
 ) -> None:
-    others = {name: mark for name, mark in marks.items() if name != deployment.id}
+    others = {name: each for name, each in registrations.items() if name != deployment.id}
     if missing := sorted(set(retired) - others.keys()):
         raise NotFound(f"no other deployment {missing[0]} has used this blob store")
-    live = {name: mark for name, mark in others.items() if name not in retired}
-    ownership = decide_ownership(is_marked=deployment.id in marks, other_marks=len(live), stored=stored, known=known)
+    live = {name: each for name, each in others.items() if name not in retired}
+    ownership = decide_ownership(
+        is_registered=deployment.id in registrations, other_registrations=len(live), stored=stored, known=known
+    )
     if ownership is Ownership.FOREIGN:
         raise Conflict(
             f"the database {deployment.database} does not own this blob store: "
@@ -209,7 +224,7 @@ def _require_ownership(
             hint="check OAH_DATABASE_URL and the blob store's setting, and finish a restore first",
         )
     if ownership is Ownership.SHARED:
-        names = "; ".join(f"{name} (database {mark.database}, seen at {mark.seen_at})" for name, mark in live.items())
+        names = "; ".join(f"{name} (database {each.database}, seen at {each.seen_at})" for name, each in live.items())
         raise Conflict(
             f"the database {deployment.database} shares this blob store with another deployment: {names}",
             code="blobs_shared",

@@ -41,7 +41,7 @@ class ClockMonitor:
         self._decisions = decisions
         self._watches: dict[str, clock_jumps.ClockState] = {}
         self._marks_seen_at: float | None = None
-        self._outage_hold_until = 0.0
+        self._suspended_until = 0.0
         self.cut_off_since: float | None = None
         self.begin()
 
@@ -59,7 +59,7 @@ class ClockMonitor:
         successors, time to deliver spooled outcomes. Raises `Unavailable`.
         """
         self.observe()
-        return self.on_hold()
+        return self.is_suspended()
 
     def observe(self) -> None:
         """Take a periodic reading, which also shows whether both stores are reachable. Raises `Unavailable`."""
@@ -91,7 +91,7 @@ class ClockMonitor:
         lease = self._rules.lease.total_seconds()
         seen_at, now = self._marks_seen_at, self._clock.boottime()
         if seen_at is not None and now - seen_at > lease / 2:
-            self._outage_hold_until = now + lease
+            self._suspended_until = now + lease
             reason = f"was unavailable for {now - seen_at:.3f} s"
             self._decisions.record("clock", "database", "recovery_on_hold", reason)
         self._marks_seen_at = now
@@ -100,7 +100,7 @@ class ClockMonitor:
         """Read both clocks and return whether recovery is suspended. On `Unavailable`, recovery must not proceed."""
         for name in self._sources:
             self._read(name)
-        return self.on_hold()
+        return self.is_suspended()
 
     def _read(self, name: str) -> None:
         before = self._clock.boottime()
@@ -113,9 +113,9 @@ class ClockMonitor:
             self._decisions.record("clock", name, "recovery_on_hold", f"stepped by {updated.last_step:.3f} s")
         self._watches[name] = updated
 
-    def on_hold(self) -> bool:
+    def is_suspended(self) -> bool:
         """Return whether recovery is suspended, based on the latest readings."""
         boottime = self._clock.boottime()
-        held = boottime < self._outage_hold_until or any(watch.on_hold(boottime) for watch in self._watches.values())
+        held = boottime < self._suspended_until or any(watch.is_suspended(boottime) for watch in self._watches.values())
         self._telemetry.gauge("oah_recovery_on_hold", int(held))
         return held

@@ -61,13 +61,13 @@ class OwnerChecker:
     def _check(self, epoch: EpochId, rows: Sequence[OwnerRow]) -> OwnerCheckResult:
         open_for = self._open_for(epoch)
         leases = self.broker.get_leases(epoch, [row.session_id for row in rows])
-        on_hold = self.clocks.check()
+        is_suspended = self.clocks.check()
         ttls: dict[SessionId, timedelta] = {}
         replaced_tokens: dict[SessionId, ClaimToken] = {}
         fresh: list[OwnerRow] = []
         orphans: list[OwnerRow] = []
         for row, lease in zip(rows, leases, strict=True):
-            decision = orphan.evaluate_owner(self._view(row, lease, open_for, on_hold=on_hold), self.rules)
+            decision = orphan.evaluate_owner(self._view(row, lease, open_for, is_suspended=is_suspended), self.rules)
             match decision:
                 case Orphan():
                     orphans.append(row)
@@ -97,14 +97,14 @@ class OwnerChecker:
         return view.open_for if view.id == epoch and view.state is EpochState.OPEN else None
 
     @staticmethod
-    def _view(row: OwnerRow, lease: LeaseView, open_for: timedelta | None, *, on_hold: bool) -> orphan.OrphanView:
+    def _view(row: OwnerRow, lease: LeaseView, open_for: timedelta | None, *, is_suspended: bool) -> orphan.OrphanView:
         return orphan.OrphanView(
             mark_age=row.age,
             place=lease.place,
             same_token=lease.token == row.token,
             life=lease.life,
             open_for=open_for,
-            on_hold=on_hold,
+            is_suspended=is_suspended,
         )
 
 

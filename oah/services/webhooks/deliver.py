@@ -75,7 +75,7 @@ class DeliverWebhook:
             self._evaluate_response(each, response) for each, response in zip(found.claimed, responses, strict=True)
         ]
         wait = compute_endpoint_backoff(found.failures + 1, self.rules)
-        disabled = self.store.settle_deliveries(found.webhook_id, results, pause=wait, off_after=self.rules.rounds)
+        disabled = self.store.record_results(found.webhook_id, results, pause=wait, off_after=self.rules.rounds)
         for each in results:
             self.telemetry.count("oah_webhook_deliveries_total", outcome=_outcome_label(each.verdict))
         if disabled:

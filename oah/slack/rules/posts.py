@@ -1,6 +1,6 @@
 """Write the bridge's posts. No text of a user or an agent notifies anybody, or is a post's own `text`.
 
-Each post ends with a `context` block whose ID is its mark. A `markdown` block would lose that ID.
+Each post ends with a `context` block whose ID is its tag. A `markdown` block would lose that ID.
 """
 
 import re
@@ -25,7 +25,7 @@ from oah.slack.rules.wording import Ahead
 
 Block = dict[str, Any]
 
-KEPT_MARKS = 100
+KEPT_TAGS = 100
 STOP = "stop"
 """The action of the Stop button, whose value is the run's ID."""
 _MAX_DETAIL_CHARACTERS = 1_000
@@ -34,19 +34,19 @@ _READ_IN_CONSOLE = "Slack cannot show all of this question, so read it in the co
 _ANSWER_IN_WORDS = f"To answer in your own words, {wording.HOW_TO_ANSWER}."
 _ANSWER_IN_CONSOLE = "Answer it in the console."
 _USER = re.compile(r"[UW][A-Z0-9]+")
-_QUESTION_MARK = re.compile(r"oah:(run_\w+):q(\d+)")
-_END_MARK = re.compile(r"oah:run_\w+:\d{4}-.*")
+_QUESTION_TAG = re.compile(r"oah:(run_\w+):q(\d+)")
+_END_TAG = re.compile(r"oah:run_\w+:\d{4}-.*")
 
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """A message for a thread. `text` appears in notifications, and the last block has the mark."""
+    """A message for a thread. `text` appears in notifications, and the last block has the tag."""
 
     text: str
     blocks: Sequence[Block]
 
     @property
-    def mark(self) -> str:
+    def tag(self) -> str:
         """The ID by which the bridge recognizes this post."""
         return str(self.blocks[-1]["block_id"])
 
@@ -57,39 +57,39 @@ class Post:
         )
 
 
-def mark_status(run_id: str) -> str:
-    """Return the mark of a request's first post, which is edited as the work goes on."""
+def tag_status(run_id: str) -> str:
+    """Return the tag of a request's first post, which is edited as the work goes on."""
     return f"oah:{run_id}:start"
 
 
-def mark_state(run: documents.Run) -> str:
-    """Return the mark of a run's status post, or of its reply's last post. A requeued run can end again."""
-    return f"oah:{run['id']}:{run['ended_at']}" if run["ended_at"] else mark_status(run["id"])
+def tag_state(run: documents.Run) -> str:
+    """Return the tag of a run's status post, or of its reply's last post. A requeued run can end again."""
+    return f"oah:{run['id']}:{run['ended_at']}" if run["ended_at"] else tag_status(run["id"])
 
 
-def mark_question(run_id: str, number: int) -> str:
-    """Return the mark of a question's post."""
+def tag_question(run_id: str, number: int) -> str:
+    """Return the tag of a question's post."""
     return f"oah:{run_id}:q{number}"
 
 
-def mark_refusal(timestamp: str) -> str:
-    """Return the mark of the post that refuses a mention."""
+def tag_refusal(timestamp: str) -> str:
+    """Return the tag of the post that refuses a mention."""
     return f"oah:{timestamp}:refused"
 
 
-def list_own_marks(messages: Sequence[Message], app: App) -> list[str]:
-    """Return the marks of the bridge's posts. Another app could copy them."""
-    return [mark for each in messages if each.bot == app.bot for mark in each.marks]
+def list_own_tags(messages: Sequence[Message], app: App) -> list[str]:
+    """Return the tags of the bridge's posts. Another app could copy them."""
+    return [tag for each in messages if each.bot == app.bot for tag in each.tags]
 
 
 def find_question_before(messages: Sequence[Message], mention: Message, app: App) -> tuple[Message, str, int] | None:
     """Return the last question before a mention with its run and its number, unless a reply lies between them."""
     earlier = [each for each in messages if read_time(each.timestamp) < read_time(mention.timestamp)]
     for message in reversed(earlier):
-        for mark in list_own_marks([message], app):
-            if match := _QUESTION_MARK.fullmatch(mark):
+        for tag in list_own_tags([message], app):
+            if match := _QUESTION_TAG.fullmatch(tag):
                 return message, match[1], int(match[2])
-            if _END_MARK.fullmatch(mark):
+            if _END_TAG.fullmatch(tag):
                 return None
     return None
 
@@ -104,7 +104,7 @@ def write_status(
         label = _write_plain("Stop" if run["started_at"] else "Cancel")
         button = {"type": "button", "action_id": STOP, "text": label, "value": run["id"]}
         blocks.append({"type": "actions", "elements": [button]})
-    footer = _write_footer(mark_status(run["id"]), [_link_session(console, run["session_id"])])
+    footer = _write_footer(tag_status(run["id"]), [_link_session(console, run["session_id"])])
     return Post("I have your request.", [*blocks, footer])
 
 
@@ -137,7 +137,7 @@ def write_question(run: documents.Run, number: int, question: Question, console:
         notes.append(_ANSWER_IN_WORDS)
     elif not buttons:
         notes.append(_ANSWER_IN_CONSOLE)
-    footer = _write_footer(mark_question(run["id"], number), [*notes, _link_session(console, run["session_id"])])
+    footer = _write_footer(tag_question(run["id"], number), [*notes, _link_session(console, run["session_id"])])
     return Post(" ".join([*_address(user), opening]), [*blocks, footer])
 
 
@@ -170,7 +170,7 @@ def remove_buttons(post: Post, note: str) -> Post:
     *body, footer = (_fit_section(each) for each in post.blocks if each["type"] != "actions")
     parts = footer["elements"][0]["text"].split(_SEPARATOR)
     kept = [each for each in parts if each not in (_READ_IN_CONSOLE, _ANSWER_IN_WORDS, _ANSWER_IN_CONSOLE)]
-    return Post(post.text, [*body, _write_small_print([note]), _write_footer(post.mark, kept)])
+    return Post(post.text, [*body, _write_small_print([note]), _write_footer(post.tag, kept)])
 
 
 def write_reply(
@@ -185,7 +185,7 @@ def write_reply(
     texts: list[Block] = [{"type": "markdown", "text": each} for each in parts]
     link = _link_session(console, run["session_id"])
     earlier = [
-        Post("My reply continues.", [each, _write_footer(_mark_part(run, number), ["Continued below.", link])])
+        Post("My reply continues.", [each, _write_footer(_tag_part(run, number), ["Continued below.", link])])
         for number, each in enumerate(texts[:-1])
     ]
     note = wording.describe_end(result, steps, has_started=run["started_at"] is not None)
@@ -198,7 +198,7 @@ def write_reply(
     facts = [_link_pull_request(result), "" if cost_usd is None else f"Cost: ${cost_usd:.2f}", link]
     if not note:
         facts.append("Mention me to continue.")
-    footer = _write_footer(mark_state(run), [*person, *filter(None, facts)])
+    footer = _write_footer(tag_state(run), [*person, *filter(None, facts)])
     return [*earlier, Post(" ".join([*person, wording.describe_state(run, ())]), [*blocks, footer])]
 
 
@@ -206,7 +206,7 @@ def write_refusal(timestamp: str, error: OahError, *, is_busy: bool = False) -> 
     """Write the post for a mention that OAH has refused."""
     section = _write_section(wording.describe_refusal(error, is_busy=is_busy))
     detail = _write_small_print([describe_error(error)[:_MAX_DETAIL_CHARACTERS]])
-    return Post("I can't take this request.", [section, detail, _write_footer(mark_refusal(timestamp), [error.code])])
+    return Post("I can't take this request.", [section, detail, _write_footer(tag_refusal(timestamp), [error.code])])
 
 
 def describe_error(error: OahError) -> str:
@@ -214,7 +214,7 @@ def describe_error(error: OahError) -> str:
     return f"{error.message} ({error.hint})" if error.hint else error.message
 
 
-def _mark_part(run: documents.Run, number: int) -> str:
+def _tag_part(run: documents.Run, number: int) -> str:
     return f"oah:{run['id']}:part{number}:{run['ended_at']}"
 
 
@@ -275,9 +275,9 @@ def _write_section(text: str) -> Block:
     return {"type": "section", "text": _write_plain(text)}
 
 
-def _write_footer(mark: str, parts: Sequence[str]) -> Block:
+def _write_footer(tag: str, parts: Sequence[str]) -> Block:
     element = {"type": "mrkdwn", "text": _SEPARATOR.join(parts), "verbatim": True}
-    return {"type": "context", "block_id": mark, "elements": [element]}
+    return {"type": "context", "block_id": tag, "elements": [element]}
 
 
 def _link_session(console: str, session_id: str) -> str:

@@ -44,7 +44,7 @@ def read_message(document: Document) -> Message:
         shared=[each for each in shared if each],
         files=[*map(_read_file, _list_parts(document, "files")), *renderer.files],
         left_out=renderer.left_out,
-        marks=[str(each["block_id"]) for each in blocks if "block_id" in each],
+        tags=[str(each["block_id"]) for each in blocks if "block_id" in each],
         has_buttons=any(each.get("type") == "actions" for each in blocks),
         document=document,
     )
@@ -184,9 +184,9 @@ def _render_text(text: object) -> str:
 
 def _add_style(text: str, element: Document) -> str:
     style = element.get("style")
-    for name, mark in _STYLES.items():
+    for name, sign in _STYLES.items():
         if text.strip() and isinstance(style, Mapping) and style.get(name):
-            text = f"{mark}{text}{mark}"
+            text = f"{sign}{text}{sign}"
     return text
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from oah.core import documents
 from oah.core.model.runs.error_owners import get_fault
-from oah.core.policy.repositories.held_work import WITHHOLD_STEP, Leftover
+from oah.core.policy.repositories.withheld_work import WITHHOLD_STEP, Leftover
 from oah.errors import OahError
 
 _ADMIN = "whoever runs OAH"

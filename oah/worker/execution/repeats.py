@@ -57,7 +57,7 @@ class RepeatGuard:
         self._before_turn = self._progress = self._at_start
 
     @property
-    def holds_calls(self) -> bool:
+    def delays_calls(self) -> bool:
         """Whether each of the agent's calls must wait until its step is stored."""
         return self.strategy is RecoveryStrategy.REQUEUE_SAFE and self._profile.can_hold_calls
 

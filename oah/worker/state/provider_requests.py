@@ -276,7 +276,7 @@ class ProviderRequests:
                 return Refuse(429, "insufficient_quota", error.message)
             for route in request.routes.values():
                 self._refresh_key(route)
-            wait = max(wait, self._store.find_key_hold(request.digest))
+            wait = max(wait, self._store.find_key_throttle(request.digest))
             self._show_wait(request, wait)
         except Unavailable:
             if self._limited:
@@ -289,11 +289,11 @@ class ProviderRequests:
             return Postpone(min(wait, _POLL))
         return Forward(request.origin, {name: route.key for name, route in request.routes.items()})
 
-    def hold_key(self, request: Request, wait: timedelta) -> float:
+    def throttle_key(self, request: Request, wait: timedelta) -> float:
         """Share a provider's rate limit with all workers, and return its end on the monotonic clock."""
         until = self._clock.monotonic() + wait.total_seconds()
         with suppress(Unavailable):
-            self._store.hold_key(request.digest, wait)
+            self._store.throttle_key(request.digest, wait)
         return until
 
     def time_until(self, monotonic: float) -> timedelta:
@@ -311,7 +311,7 @@ class ProviderRequests:
                 self._waits[request] = (now + wait.total_seconds(), request.refusal)
             until, message = max([(now, ""), *self._waits.values()])
         if abs(until - max(self._shown_until, now)) >= _SHOWN_SECONDS:
-            self._store.mark_held(self.fence, timedelta(seconds=until - now), message)
+            self._store.mark_throttled(self.fence, timedelta(seconds=until - now), message)
             self._shown_until = until
 
     def _find_reached_limit(self) -> RunError | None:
@@ -363,9 +363,9 @@ class Request:
         wait = self._requests.time_until(until) if digest == self.digest else timedelta(0)
         return self._requests.admit(self, own_wait=wait)
 
-    def hold_key(self, wait: timedelta, message: str) -> None:
+    def throttle_key(self, wait: timedelta, message: str) -> None:
         self.refusal = message
-        self._held = self.digest, self._requests.hold_key(self, wait)
+        self._held = self.digest, self._requests.throttle_key(self, wait)
 
     def record_latency(self, seconds: float) -> None:
         self._requests.record_latency(self, seconds)

@@ -51,9 +51,7 @@ def take(
 
 def end(store_driver: StoreDriver, found: DeliveryBatch, verdict: Any, *, off_after: int = 100, **entry: Any) -> bool:
     tried = [DeliveryAttemptResult(claimed=each, verdict=verdict, entry=entry) for each in found.claimed]
-    return store_driver.store.deliveries.settle_deliveries(
-        found.webhook_id, tried, pause=60 * SECOND, off_after=off_after
-    )
+    return store_driver.store.deliveries.record_results(found.webhook_id, tried, pause=60 * SECOND, off_after=off_after)
 
 
 def due(store_driver: StoreDriver, delivery: str) -> None:
@@ -459,7 +457,7 @@ def test_concurrent_operations_do_not_deadlock(store_driver: StoreDriver) -> Non
                 continue
             sent.update((each.id, each.tries) for each in found.claimed)
             given_up = any(each.type == "run.failed" for each in found.claimed)
-            store_driver.store.deliveries.settle_deliveries(
+            store_driver.store.deliveries.record_results(
                 name,
                 [
                     DeliveryAttemptResult(claimed=each, verdict=AbandonDelivery("x") if given_up else Delivered())

@@ -42,7 +42,7 @@ def call_hook(turn, agent, command):
     with subprocess.Popen(["sh", agent.scratch / "guard"], stdin=subprocess.PIPE, env=env, text=True) as hook:
         hook.stdin.write(call)
         hook.stdin.close()
-        if (held := eventually(lambda: hook.poll() is not None or agent.tool_hook.take_held())) is not True:
+        if (held := eventually(lambda: hook.poll() is not None or agent.tool_hook.take_pending())) is not True:
             question = held.prompt.question
             answer = turn.control.answer(question)
             agent.tool_hook.answer(held, answer or "no")

@@ -4,7 +4,7 @@ import pytest
 from click.testing import CliRunner
 
 from oah.cli.main import oah
-from oah.core.policy.repositories.held_work import NOTICES, Leftover
+from oah.core.policy.repositories.withheld_work import NOTICES, Leftover
 from oah.errors import InvalidRequest
 from tests.support.agents.scripted_agent import failure, hold
 from tests.support.harnesses.published_session import submit_as_watch

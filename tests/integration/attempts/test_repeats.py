@@ -427,4 +427,4 @@ def test_call_is_held_while_the_database_is_unavailable(site):
 def test_only_requeue_safe_holds_calls_and_a_warm_agent_restarts_for_it(site):
     for strategy in ("requeue_running", "fail", "requeue_safe", "requeue_safe", "requeue_all"):
         site.run(recovery={"strategy": strategy})
-    assert [each.spec.holds_calls for each in site.agent.programs] == [False, True, False]
+    assert [each.spec.delays_calls for each in site.agent.programs] == [False, True, False]

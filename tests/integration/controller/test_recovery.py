@@ -325,7 +325,7 @@ def test_a_stepped_clock_holds_recovery_for_one_lease(make_world: MakeWorld) -> 
     world.leaders[0].services.clocks.begin()
     world.lead(0, "recover_expired_leases", "recover_stale_owners")
     assert _run(world, run.id).status is RunStatus.RUNNING
-    assert world.leaders[0].services.clocks.on_hold()
+    assert world.leaders[0].services.clocks.is_suspended()
 
 
 def test_leader_detects_clock_jump(make_world: MakeWorld) -> None:
@@ -353,7 +353,7 @@ def test_redis_outage_does_not_trigger_clock_hold(make_world: MakeWorld) -> None
     leader.broker.heal()
     world.advance(1.0)
     leader.run("check_clocks")
-    assert not leader.services.clocks.on_hold()
+    assert not leader.services.clocks.is_suspended()
 
 
 def test_conflicting_row_does_not_block_recovery_batch(make_world: MakeWorld) -> None:

@@ -118,7 +118,7 @@ def test_hints_of_another_process_come_at_once(mail: MailDriver, broker_driver: 
     eventually(lambda: reader.take_notices())
     assert [head.last_seq for head in reader.heads[1:]] == [1]
     [leased] = service.receive(box, "g", "h", limit=1)
-    assert service.settle(box, leased.lease_id, ack=False)
+    assert service.end_lease(box, leased.lease_id, ack=False)
     eventually(lambda: reader.take_notices())
     assert len(reader.heads) == 3
     assert service.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")

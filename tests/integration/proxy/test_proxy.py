@@ -569,7 +569,7 @@ def test_refusal_after_output_reaches_the_agent_and_holds_its_retry(site):
     attempt = site.begin()
     assert attempt.ask().content == stream
     retry = attempt.assignment.requests.open({"": Route(site.provider.url, KEY)})
-    eventually(lambda: site.store.usage.find_key_hold(retry.digest) > timedelta(minutes=5))
+    eventually(lambda: site.store.usage.find_key_throttle(retry.digest) > timedelta(minutes=5))
 
 
 def test_opening_events_are_passed_on_while_the_model_thinks(site, monkeypatch):

@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.mocks.git_server import Server
 from tests.support.mocks.mock_forge import TOKEN, MockForge, serve
-from tests.support.mocks.mock_slack import CHANNEL, read_mark, read_text
+from tests.support.mocks.mock_slack import CHANNEL, read_tag, read_text
 from tests.support.samples.git_repos import git
 from tests.support.waiting import eventually
 
@@ -127,7 +127,7 @@ def test_each_acknowledged_mention_has_one_run_and_one_reply_in_order(team, slac
     for root, channel in threads.items():
         first, second = map(read_text, slack.list_posts(root, "2", channel))
         assert (first.split()[0], second.split()[0]) == ("reply-0", "reply-1")
-        assert max(Counter(map(read_mark, slack.list_posts(root, channel=channel))).values()) == 1
+        assert max(Counter(map(read_tag, slack.list_posts(root, channel=channel))).values()) == 1
         if channel == GIT_CHANNEL:
             assert ("I haven't published this yet" in first, "Published: right\n" in second) == (True, True), second
     server, pull_requests = shop

@@ -89,7 +89,7 @@ class Turn:
         return step
 
     def await_gate(self):
-        if self.spec.holds_calls:
+        if self.spec.delays_calls:
             eventually(self.control.store_steps, description="the stored step")
 
     def read_steering(self):

@@ -154,7 +154,7 @@ class MockSlack:
         """Return the app's posts whose mark has a kind: `start`, `before`, `q`, `refused`, or `2` for an end."""
         with self._lock:
             own = [json.loads(json.dumps(each)) for each in self.messages[channel, root] if each.get("bot_id") == BOT]
-        return [each for each in own if read_mark(each).split(":", 2)[2].startswith(kind)]
+        return [each for each in own if read_tag(each).split(":", 2)[2].startswith(kind)]
 
     def await_posts(self, root, kind, number=1, *, within=40, **options):
         """Wait until a thread has a number of posts of a kind, and return them."""
@@ -305,7 +305,7 @@ def _convert_markdown(text):
     return {"type": "rich_text", "elements": [section]}
 
 
-def read_mark(message):
+def read_tag(message):
     return message["blocks"][-1]["block_id"]
 
 

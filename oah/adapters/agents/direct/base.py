@@ -112,7 +112,7 @@ class DirectClient(ABC):
         self._awaited[key] = on_response
         return key
 
-    def _settle(self, key: str, response: Json | RpcError) -> None:
+    def _resolve(self, key: str, response: Json | RpcError) -> None:
         if (on_response := self._awaited.pop(key, None)) is not None:
             on_response(response)
 

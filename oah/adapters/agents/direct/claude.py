@@ -166,7 +166,7 @@ class ClaudeClient(DirectClient):
                 self._withdraw(key)
             case {"type": "control_response", "response": dict(body)}:
                 error = RpcError(0, get_text(body, "error")) if body.get("subtype") == "error" else None
-                self._settle(get_text(body, "request_id"), error or get_object(body, "response"))
+                self._resolve(get_text(body, "request_id"), error or get_object(body, "response"))
             case {"type": "control_request"}:
                 self._handle_request(key, get_object(message, "request"))
             case _:

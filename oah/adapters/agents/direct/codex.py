@@ -208,9 +208,9 @@ class CodexClient(DirectClient):
                 self._handle_request(key, method, params)
             case {"id": str(key), "error": dict(error)}:
                 code = error.get("code")
-                self._settle(key, RpcError(code if isinstance(code, int) else 0, get_text(error, "message")))
+                self._resolve(key, RpcError(code if isinstance(code, int) else 0, get_text(error, "message")))
             case {"id": str(key)}:
-                self._settle(key, get_object(message, "result"))
+                self._resolve(key, get_object(message, "result"))
             case {"method": str(method)}:
                 self._handle_notification(method, params)
             case _:

@@ -150,7 +150,7 @@ class HeadlessAgent(CodingAgent):
             if isinstance(matcher.expect([]), TerminalEof):
                 process.wait(timedelta(seconds=SLICE_SECONDS))
             last_size = _report_progress(self.files.scratch.file(STDOUT_FILE), last_size, monitor)
-            self._answer_held_calls(control)
+            self._answer_pending_calls(control)
             _read_log(signals, control, monitor, collector)
         self.drain(matcher)
         _read_log(signals, control, monitor, collector, force=True)
@@ -167,9 +167,9 @@ class HeadlessAgent(CodingAgent):
         warnings += warn_of_missing_log(result, signals, request)
         return self.conclude_turn(replace(result, warnings=warnings), signals)
 
-    def _answer_held_calls(self, control: TurnControl) -> None:
+    def _answer_pending_calls(self, control: TurnControl) -> None:
         """Refuse the calls in the hook that no rule allows, because nobody can be asked."""
-        while (held := self.tool_hook.take_held()) is not None:
+        while (held := self.tool_hook.take_pending()) is not None:
             self.tool_hook.answer(held, control.answer(held.prompt.question) or "no")
 
     def _build_argv(self, text: str, answer: PurePath) -> tuple[str, ...]:

@@ -183,7 +183,7 @@ class ScreenAgent(CodingAgent):
             return TurnResult(status=TurnStatus.CANCELLED, keep_warm=self.warm, recording=self.finish_recording())
         self.context.idle_pump.unregister(self)
         self._stop_stray_turn(force=True)
-        self.stray_turns.settle()
+        self.stray_turns.record_usage()
         self._idle = False
         try:
             self.write_run_env(request.env)

@@ -88,7 +88,7 @@ class SteeringQueue:
                 terminal.write(_encode_line(message.text, canonical=terminal.is_canonical()), _WRITE_TIMEOUT)
             except AgentError as error:
                 missed = error.code in ("agent_gone", "line_too_long")
-                self.settle(message, InputDelivery.MISSED if missed else InputDelivery.UNVERIFIED)
+                self.resolve(message, InputDelivery.MISSED if missed else InputDelivery.UNVERIFIED)
 
     @property
     def has_pending(self) -> bool:
@@ -114,7 +114,7 @@ class SteeringQueue:
             if message.delivery is None and message.expected_echo:
                 message.seen = (message.seen + shown)[-_SEEN_CHARACTERS:]
                 if message.expected_echo in message.seen:
-                    self.settle(message, InputDelivery.DELIVERED)
+                    self.resolve(message, InputDelivery.DELIVERED)
 
     def end(self) -> None:
         """Stop accepting messages. Untyped ones become missed, and unconfirmed ones become unverified."""
@@ -133,7 +133,7 @@ class SteeringQueue:
             self._typed.clear()
             self._changed.notify_all()
 
-    def settle(self, message: SteeringMessage, delivery: InputDelivery) -> None:
+    def resolve(self, message: SteeringMessage, delivery: InputDelivery) -> None:
         """Set the delivery status and wake the sender. A missed message is treated as never typed."""
         with self._changed:
             message.delivery = message.delivery or delivery

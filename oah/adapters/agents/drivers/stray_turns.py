@@ -62,7 +62,7 @@ class StrayTurns:
         self._has_unmeasured_turns = True
         self._add(UNKNOWN_USAGE)
 
-    def settle(self) -> None:
+    def record_usage(self) -> None:
         """Add the usage of the stray turns to their record.
 
         A program logs tokens late, so call this just before the next turn or the program's exit.

@@ -70,7 +70,7 @@ class CallGate:
 
 
 def _read_step(ticket: ConfinedFile, options: OptionsTable) -> StepReport | None:
-    """Return the start of a held call. A ticket that cannot be parsed counts as a call of an unknown tool."""
+    """Return the start of a pending call. A ticket that cannot be parsed counts as a call of an unknown tool."""
     call = parse_transcript_line(ticket.read(MAX_READ_BYTES)) or {}
     name = get_text(call, "tool_name")
     if name.startswith(tuple(options.hook_unheld_tools)):

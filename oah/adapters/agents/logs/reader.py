@@ -72,7 +72,7 @@ class SignalReader:
         return self.log.awaits_subagent or (self.log.has_background_commands and self._background_wait is not None)
 
     @property
-    def holds_turn(self) -> bool:
+    def keeps_turn_open(self) -> bool:
         """Whether the turn must stay open because a subagent or a background command is still working.
 
         A background command may never end, so the wait for it is limited.

@@ -287,7 +287,7 @@ class ProtocolAgent(CodingAgent):
         try:
             self.write_run_env(request.env)
             self._stop_stray_turns()
-            self.stray_turns.settle()
+            self.stray_turns.record_usage()
             if mode := self._mode.begin_turn(request.run_id):
                 self._create_handshake().select_mode(mode)
                 self._mode.confirm(mode)

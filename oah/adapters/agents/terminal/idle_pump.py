@@ -38,7 +38,7 @@ class IdlePump:
         with self._changed:
             self._agents.add(agent)
             if self._thread is None:
-                thread = threading.Thread(target=self._run, name="attendant", daemon=True)
+                thread = threading.Thread(target=self._run, name="idle-pump", daemon=True)
                 thread.start()  # If this fails, the next agent tries again.
                 self._thread = thread
         agent.set_output_callback(lambda: self._schedule(agent))

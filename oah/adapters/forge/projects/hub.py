@@ -31,7 +31,7 @@ _STATES: Mapping[str, Literal["pending", "failed"]] = {"pending": "pending", "fa
 class HubProject(ABC):
     """Base class of the projects on these forges. See `Project` for the public methods."""
 
-    settle_time = timedelta(seconds=20)
+    timestamp_precision = timedelta(seconds=20)
     """The time after an update during which another update may keep the item's timestamp.
 
     Timestamps have whole seconds. The rest of this time allows for a replica that lags.

@@ -61,13 +61,13 @@ class GitGeneratedFiles:
             return not names
         if not (untracked := self._untracked(*names)):
             return True
-        if not all(map(self._holds_dependencies, untracked)):
+        if not all(map(self._contains_dependencies, untracked)):
             return False
         self._exclude(sorted(untracked))
         return not self._untracked(*names)  # The repository's own rules can override an exclusion.
 
     def _record_generated(self, untracked: set[str], changed: set[str], *, setup: bool) -> None:
-        self._exclude(sorted(filter(self._holds_dependencies, self._untracked() - untracked)))
+        self._exclude(sorted(filter(self._contains_dependencies, self._untracked() - untracked)))
         inspection = self._files.inspect()
         after = {**inspection.added, **inspection.modified} if setup else inspection.added
         generated = {path: entry for path, entry in after.items() if path not in changed}
@@ -80,7 +80,7 @@ class GitGeneratedFiles:
         script = 'g --literal-pathspecs ls-files -oz --exclude-standard --directory --no-empty-directory -- "$@"'
         return set(self._shell.run(script, *names).split("\0")) - {""}
 
-    def _holds_dependencies(self, path: str) -> bool:
+    def _contains_dependencies(self, path: str) -> bool:
         """Return whether a new directory seems to hold installed dependencies, so that git should ignore all of it.
 
         It does if it has a well-known name, many files or a nested clone. Any other directory may later receive the

@@ -187,7 +187,7 @@ class DeliveryRepository(Repository):
             wait=None if claimed else timedelta(seconds=1),
         )
 
-    def settle_deliveries(
+    def record_results(
         self, webhook_id: str, tried: Sequence[DeliveryAttemptResult], *, pause: timedelta, off_after: int
     ) -> bool:
         # A result is ignored if the delivery's attempt count has changed since it was claimed.

@@ -182,24 +182,24 @@ def ack_message(lease_id: PathId, state: ApiStateDep, caller: Caller) -> Respons
 
     Returns 404 or 409 if the lease has ended, in which case another member may have the message.
     """
-    return _settle_lease(state, caller, lease_id, ack=True)
+    return _end_lease(state, caller, lease_id, ack=True)
 
 
 @router.post("/leases/{lease_id}/nack", **returns(documents.LeaseSettlement), **needs_mailbox_access(Scope.RUN))
 def nack_message(lease_id: PathId, state: ApiStateDep, caller: Caller, body: NackBody | None = None) -> Response:
     """Return a message to its group for redelivery after `delay_seconds`."""
     delay = to_timedelta(body.delay_seconds if body else 0, "delay_seconds") or timedelta(0)
-    return _settle_lease(state, caller, lease_id, ack=False, delay=delay)
+    return _end_lease(state, caller, lease_id, ack=False, delay=delay)
 
 
-def _settle_lease(
+def _end_lease(
     state: ApiState, caller: Principal, lease_id: str, *, ack: bool, delay: timedelta = timedelta(0)
 ) -> Response:
     mailbox = state.context.mailboxes.leased_mailbox(lease_id)
     own = caller.workspace_id if caller.fence is None else resolve_caller_workspace(state, caller, None)
     if own is not None and mailbox.workspace_id != own:
         raise NotFound("the lease does not exist or has ended", code="lease_not_found")
-    if not state.context.mailboxes.settle(mailbox.id, lease_id, ack=ack, delay=delay):
+    if not state.context.mailboxes.end_lease(mailbox.id, lease_id, ack=ack, delay=delay):
         raise Conflict(
             "the lease has ended: another member may have the message", code="lease_over", hint="receive it again"
         )
@@ -208,7 +208,7 @@ def _settle_lease(
 
 def _release_leases(state: ApiState, mailbox: Mailbox, taken: list[LeasedMessage]) -> None:
     for leased in taken:
-        state.context.mailboxes.settle(mailbox.id, leased.lease_id, ack=False, untried=True)
+        state.context.mailboxes.end_lease(mailbox.id, leased.lease_id, ack=False, untried=True)
 
 
 async def _wait_for_disconnect(request: Request) -> None:

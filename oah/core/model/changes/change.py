@@ -97,7 +97,7 @@ class Member:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ChangeMark:
+class ChangeLink:
     """The stored session option that ties a session to its change.
 
     Attributes:
@@ -112,15 +112,15 @@ class ChangeMark:
     pull_request_url: str | None = None
 
 
-def read_mark(session: Session) -> ChangeMark | None:
+def read_change_link(session: Session) -> ChangeLink | None:
     """Return the option that ties a session to its change, or None if no change created the session."""
     stored = session.options.get(CHANGE)
     if not isinstance(stored, dict):
         return None
-    return ChangeMark(**{name: stored[name] for name in ChangeMark.__slots__ if name in stored})
+    return ChangeLink(**{name: stored[name] for name in ChangeLink.__slots__ if name in stored})
 
 
-def add_mark(session: Session, mark: ChangeMark) -> Session:
+def add_change_link(session: Session, mark: ChangeLink) -> Session:
     """Give an unsaved session the change's mark and label."""
     options = cast(SessionOptions, {**session.options, CHANGE: asdict(mark)})
     return replace(session, options=options, labels={**session.labels, LABEL: mark.name})
@@ -128,7 +128,7 @@ def add_mark(session: Session, mark: ChangeMark) -> Session:
 
 def identify_member(session: Session) -> MemberKey | None:
     """Return the member for which a session was created."""
-    mark = read_mark(session)
+    mark = read_change_link(session)
     repository = session.repository if mark is not None else None
     if mark is None or repository is None or repository.name is None:
         return None

@@ -78,7 +78,7 @@ class MessageState(StrEnum):
     DEAD = "dead"
 
     @property
-    def settled(self) -> bool:
+    def is_final(self) -> bool:
         """Whether the state is final, so that the acknowledgement cursor can advance past it."""
         return self in (MessageState.ACKED, MessageState.EXPIRED, MessageState.DEAD)
 

@@ -6,7 +6,7 @@ A script has no memory, so it must never see its own earlier edits or those of a
 from dataclasses import dataclass
 from typing import Literal
 
-from oah.core.model.changes.change import read_mark
+from oah.core.model.changes.change import read_change_link
 from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
 from oah.errors import OahError
@@ -49,7 +49,7 @@ def is_sure_to_repeat(run: Run, session: Session) -> bool:
 
     For any other script, only the clone knows whether the push had this run's result.
     """
-    mark, checkout = read_mark(session), session.checkout
+    mark, checkout = read_change_link(session), session.checkout
     if mark is None or not mark.is_script or run.options.get("publish", {}).get("skip_agent"):
         return False
     if checkout is None or checkout.published_commit is None or checkout.finished_turn is None:

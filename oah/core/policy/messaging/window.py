@@ -43,7 +43,7 @@ class Pace:
 
 
 @dataclass(slots=True)
-class Held:
+class Unacknowledged:
     """An unacknowledged message. Its deadline counts from `active_at`."""
 
     lease_id: str
@@ -59,8 +59,8 @@ class MemberWindow:
     """
 
     def __init__(self, pace: Pace) -> None:
-        self.waiting: dict[int, Held] = {}
-        self._overtaken: dict[int, Held] = {}
+        self.waiting: dict[int, Unacknowledged] = {}
+        self._overtaken: dict[int, Unacknowledged] = {}
         """Messages that were delivered before an acknowledged one. Their handlers have failed, or run concurrently."""
         self._pace = pace
         self._size = pace.window
@@ -92,18 +92,18 @@ class MemberWindow:
         """Return the room, unless the member is so fast that a larger batch is about to fit."""
         return self.room if 2 * self.room >= self._count_answers(since=now - 1) else 0
 
-    def holds(self, seq: int, lease_id: str | None = None) -> bool:
+    def has_received(self, seq: int, lease_id: str | None = None) -> bool:
         """Return whether the member has received a message, under this lease or any, and not acknowledged it."""
         held = self.waiting.get(seq) or self._overtaken.get(seq)
         return held is not None and lease_id in (None, held.lease_id)
 
-    def hold(self, seq: int, now: float, *, lease_id: str = "", is_suspect: bool = False) -> None:
+    def add(self, seq: int, now: float, *, lease_id: str = "", is_suspect: bool = False) -> None:
         """Record a delivery. No message follows a suspect, so that another crash is charged to the right one."""
         self._overtaken.pop(seq, None)
         self.waiting.pop(seq, None)
         if not self.waiting:
             self._quiet_since = now
-        self.waiting[seq] = Held(lease_id, delivered_at=now, active_at=now)
+        self.waiting[seq] = Unacknowledged(lease_id, delivered_at=now, active_at=now)
         self._suspect = seq if is_suspect else None
         _trim(self.waiting)
 
@@ -139,7 +139,7 @@ class MemberWindow:
         self._pace.slowest = max(self._pace.slowest, now - held.active_at)
         held.active_at = self._pace.acknowledged_at = self._quiet_since = now
 
-    def take_overdue(self, now: float, deadline: float) -> dict[int, Held]:
+    def take_overdue(self, now: float, deadline: float) -> dict[int, Unacknowledged]:
         """Remove the started messages that have been inactive for `deadline` seconds, and return them."""
         late = [seq for seq, held in self._overtaken.items() if now - held.active_at >= deadline]
         overdue = {seq: self._overtaken.pop(seq) for seq in late}
@@ -165,7 +165,7 @@ class MemberWindow:
         self._opened = 0
         return waiting
 
-    def _take_first(self, now: float) -> tuple[int, Held]:
+    def _take_first(self, now: float) -> tuple[int, Unacknowledged]:
         """Remove the first waiting message. A sequential handler starts the next one only now."""
         seq = next(iter(self.waiting))
         held = self.waiting.pop(seq)
@@ -187,6 +187,6 @@ class MemberWindow:
         return len(self._answers) - bisect_left(self._answers, since)
 
 
-def _trim(messages: dict[int, Held]) -> None:
+def _trim(messages: dict[int, Unacknowledged]) -> None:
     while len(messages) > MAX_TRACKED:
         del messages[next(iter(messages))]

@@ -56,7 +56,7 @@ class ClockState:
     last_step: float = 0.0
     imprecise: bool = False
 
-    def on_hold(self, boottime: float) -> bool:
+    def is_suspended(self, boottime: float) -> bool:
         """Return whether recovery must be suspended."""
         return self.imprecise or boottime < self.hold_until
 

@@ -28,7 +28,7 @@ class OrphanView:
         mark_age: Age of the liveness mark, by the database clock.
         life: Remaining lease time in the broker. Negative once expired.
         open_for: How long the shard has been open in this epoch, or None if it is not open.
-        on_hold: Whether recovery is suspended after a clock jump or leader change.
+        is_suspended: Whether recovery is suspended after a clock jump or leader change.
     """
 
     mark_age: timedelta
@@ -36,7 +36,7 @@ class OrphanView:
     same_token: bool
     life: timedelta | None
     open_for: timedelta | None
-    on_hold: bool
+    is_suspended: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ def evaluate_owner(view: OrphanView, rules: OrphanRules) -> Decision:
         return Wait("leased")
     if view.mark_age < rules.lease:
         return Restore(rules.lease - view.mark_age)
-    if view.on_hold:
+    if view.is_suspended:
         return Wait("on_hold")
     if view.open_for is None or view.open_for < rules.lease:
         return Wait("shard_young")

@@ -1,7 +1,7 @@
 """Decide whether a database may delete the blobs that it does not know.
 
 A missing row can mean that the blobs are garbage. It can also mean a wrong database, a store that deployments share,
-or an outdated copy of the right database. Each deployment therefore leaves a *mark* in the store that it uses.
+or an outdated copy of the right database. Each deployment therefore leaves a *registration* in the store that it uses.
 """
 
 import json
@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from enum import Enum, auto
 
-MARKS_ROOT = "deployments/"
+REGISTRATIONS_ROOT = "deployments/"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,17 +29,17 @@ class Deployment:
 
     @property
     def id(self) -> str:
-        """The name of the deployment's mark."""
+        """The name of the deployment's registration."""
         return self.created_at.astimezone(UTC).strftime("%Y%m%dT%H%M%S.%f")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Mark:
+class Registration:
     """The record that a deployment uses a store.
 
     Attributes:
-        seen_at: When its leader last wrote the mark.
-        has_strangers: Whether the store had sessions of another database, for example of a release without marks.
+        seen_at: When its leader last wrote the registration.
+        has_strangers: Whether the store had sessions of another database, such as one that never registered.
     """
 
     database: str = "unknown"
@@ -47,12 +47,12 @@ class Mark:
     has_strangers: bool = False
 
     def encode(self) -> bytes:
-        """Return the content of the mark's blob."""
+        """Return the content of the registration's blob."""
         return json.dumps(asdict(self)).encode()
 
     @classmethod
-    def decode(cls, data: bytes) -> Mark:
-        """Read a mark. A damaged one still counts, and assumes the worst."""
+    def decode(cls, data: bytes) -> Registration:
+        """Read a registration. A damaged one still counts, and assumes the worst."""
         try:
             fields = json.loads(data)
             return cls(database=fields["database"], seen_at=fields["seen_at"], has_strangers=fields["has_strangers"])
@@ -60,9 +60,9 @@ class Mark:
             return cls(has_strangers=True)
 
 
-def is_mark_key(key: str) -> bool:
-    """Return whether a blob key is that of a deployment's mark."""
-    return re.fullmatch(rf"{MARKS_ROOT}[0-9]+T[0-9]+\.[0-9]+", key) is not None
+def is_registration_key(key: str) -> bool:
+    """Return whether a blob key is that of a deployment's registration."""
+    return re.fullmatch(rf"{REGISTRATIONS_ROOT}[0-9]+T[0-9]+\.[0-9]+", key) is not None
 
 
 class Ownership(Enum):
@@ -73,11 +73,11 @@ class Ownership(Enum):
     FOREIGN = auto()
 
 
-def decide_ownership(*, is_marked: bool, other_marks: int, stored: int, known: int) -> Ownership:
-    """Decide from the marks, the number of sessions and runs with blobs, and how many of those the database knows."""
-    if stored and not known and not is_marked:
+def decide_ownership(*, is_registered: bool, other_registrations: int, stored: int, known: int) -> Ownership:
+    """Decide whose store it is. `stored` counts the sessions and runs with blobs, and `known` those in the database."""
+    if stored and not known and not is_registered:
         return Ownership.FOREIGN
-    return Ownership.SHARED if other_marks else Ownership.SOLE
+    return Ownership.SHARED if other_registrations else Ownership.SOLE
 
 
 def is_explained_by_restore(restored_at: datetime | None, written_at: Iterable[datetime]) -> bool:

@@ -51,7 +51,7 @@ def rebuildable_directory(path: str, *, is_directory: bool) -> str | None:
     return parent if parent and name in _REBUILDABLE_MARKERS else None
 
 
-def may_hold_work(omitted: str) -> bool:
+def may_contain_work(omitted: str) -> bool:
     """Return whether a directory that a snapshot left out has a name that people also use for their own files."""
     return omitted in _AMBIGUOUS_PATHS
 

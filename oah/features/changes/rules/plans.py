@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.changes.change import Member, MemberKey, Result, StartRequest, read_mark
+from oah.core.model.changes.change import Member, MemberKey, Result, StartRequest, read_change_link
 from oah.core.model.changes.task import SessionProgress, Task, TaskState
 from oah.core.model.ids import RunId
 from oah.core.model.providers.usage import UNKNOWN_USAGE
@@ -15,7 +15,7 @@ from oah.core.model.runs.overlap import Overlap
 from oah.core.model.runs.run import RunStatus
 from oah.core.policy.changes.limits import read_limits
 from oah.core.policy.changes.tasks import SCHEDULE_WAITS, is_script
-from oah.core.policy.repositories.held_work import has_preview, has_unpublished_work, is_open
+from oah.core.policy.repositories.withheld_work import has_preview, has_unpublished_work, is_open
 from oah.features.changes.rules.requests import digest_options, digest_prompt, name_branch
 
 _TEXTS = ("title", "body", "draft")
@@ -195,7 +195,7 @@ def has_pushed(task: Task) -> bool:
     if task.member is None or task.member.session_id is None:
         return False
     checkout = task.work.session.checkout if task.work else None
-    mark = read_mark(task.work.session) if task.work else None
+    mark = read_change_link(task.work.session) if task.work else None
     return mark is None or mark.continues or bool(checkout and checkout.pushes)
 
 

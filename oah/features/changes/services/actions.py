@@ -11,7 +11,7 @@ from oah.core.model.forges.forge import ItemKind, ItemRef
 from oah.core.model.forges.labels import read_pull_request_number
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.runs.run import Run, RunStatus
-from oah.core.policy.repositories.held_work import is_open
+from oah.core.policy.repositories.withheld_work import is_open
 from oah.features.changes.rules import plans, requests
 from oah.features.changes.services.batches import Batches
 from oah.features.changes.services.forges import MemberForges

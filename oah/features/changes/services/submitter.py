@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from oah.core.model.changes.change import Ceiling, ChangeMark, Member, RunOrigin, StartRequest, add_mark
+from oah.core.model.changes.change import Ceiling, ChangeLink, Member, RunOrigin, StartRequest, add_change_link
 from oah.core.model.changes.task import Task
 from oah.core.model.ids import EpochId, RunId
 from oah.core.model.sessions.session import Session
@@ -63,10 +63,10 @@ class ChangeSubmitter:
         runs_scripts = session.lane.profile in list_script_agents(self.rules)
         # The title is the fallback for the commit's subject and the pull request's title, which a command must not be.
         title = session.title or (request.name if runs_scripts else subject(request.run["input"]))
-        mark = ChangeMark(
+        mark = ChangeLink(
             name=request.name, is_script=runs_scripts, continues=continues, pull_request_url=member.pull_request_url
         )
-        return add_mark(replace(session, title=title), mark)
+        return add_change_link(replace(session, title=title), mark)
 
     def prepare_run(
         self, session: Session, run: Mapping[str, Any], *, by: str, origin: RunOrigin = RunOrigin.PATTERN

@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from oah.core.model.forges.forge import PullSummary
 from oah.core.model.providers.usage import UNKNOWN_USAGE
-from oah.features.watches.model import Seen, SessionFacts, SessionMark, Thread
+from oah.features.watches.model import Seen, SessionFacts, SessionSummary, Thread
 from oah.features.watches.rules.automatic_reviews import REST
 from oah.features.watches.rules.decision import CONFLICT_DELAY, follows_checks
 from oah.features.watches.rules.texts import drop_numbers
@@ -28,7 +28,7 @@ def has_duties(thread: Thread) -> bool:
     return any(pending) or bool(thread.resolving) or (thread.ended is not None and not thread.awaits_review)
 
 
-def digest_local_state(session: SessionMark | SessionFacts | None, linked: Thread | None) -> str:
+def digest_local_state(session: SessionSummary | SessionFacts | None, linked: Thread | None) -> str:
     """Return a digest of the state of a thread's session and linked thread, as far as decisions depend on it.
 
     A working session produces events all the time. It is therefore passed as `SessionFacts`, whose usage is ignored.

@@ -10,8 +10,8 @@ from oah.core.model.repositories.repository import HeldCommit
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import locate_session
 from oah.core.parsing.forge_text import defuse, fence, one_line, printable, span
-from oah.core.policy.repositories.held_work import advise_on_hold
 from oah.core.policy.repositories.sensitive_files import HELD, WARNING
+from oah.core.policy.repositories.withheld_work import advise_on_withheld_work
 from oah.features.watches.model import MERGED, REOPENED, RunResult, SessionFacts, Thread
 from oah.features.watches.rules import answers
 from oah.features.watches.rules.view import ThreadView, digest
@@ -323,7 +323,7 @@ def _describe_preview(view: ThreadView) -> str:
         return f"Work here waits, because `oah change diff {name}` has a preview that nobody has published yet."
     return (
         "Work here waits, because the session has changes that nobody has asked to publish."
-        f" Its owner can {advise_on_hold(view.thread.session_id or 'SESSION')}."
+        f" Its owner can {advise_on_withheld_work(view.thread.session_id or 'SESSION')}."
     )
 
 

@@ -1,17 +1,24 @@
 """Keep a watch's runs on a change's pull request within the change's rules."""
 
-from oah.core.model.changes.change import ChangeMark, MemberKey, RepairRules, add_mark, identify_member, read_mark
+from oah.core.model.changes.change import (
+    ChangeLink,
+    MemberKey,
+    RepairRules,
+    add_change_link,
+    identify_member,
+    read_change_link,
+)
 from oah.core.model.providers.usage import sum_usage
 from oah.core.model.runs.run import RunStatus
 from oah.core.model.sessions.session import Session
-from oah.core.policy.repositories.held_work import has_preview
+from oah.core.policy.repositories.withheld_work import has_preview
 from oah.ports.store.store import Store
 from oah.ports.store.types import SessionOverview
 
 
 def read_rules(store: Store, session: Session, overview: SessionOverview) -> RepairRules | None:
     """Return the rules for a change's session. Cancelling its last run outside the forge stops repairs too."""
-    key, mark = identify_member(session), read_mark(session)
+    key, mark = identify_member(session), read_change_link(session)
     members = [] if key is None else store.changes.list_members(key.workspace_id, key.change, [key.repository])
     if mark is None or not members:
         return None
@@ -38,7 +45,7 @@ def adopt_session(store: Store, key: MemberKey, session: Session) -> Session:
         replaced = store.tasks.read_work([member.repair_session_id] if member.repair_session_id else [])
         usage = sum_usage([member.earlier_usage, *(each.session.usage for each in replaced.values())])
         store.changes.attach_repair(key, session.id, earlier_usage=usage)
-    return add_mark(session, ChangeMark(name=key.change, continues=True))
+    return add_change_link(session, ChangeLink(name=key.change, continues=True))
 
 
 def is_stopped(store: Store, key: MemberKey) -> bool:

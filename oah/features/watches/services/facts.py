@@ -13,11 +13,11 @@ from oah.core.model.runs.question import question_from_dict
 from oah.core.model.runs.run import Run, RunStatus
 from oah.core.model.sessions.session import SessionState
 from oah.core.policy.monitoring.wait_reasons import WaitCode
-from oah.core.policy.repositories.held_work import has_preview, has_stopped_work
 from oah.core.policy.repositories.publishing import name_files, pushed_commits, was_pushed_by
 from oah.core.policy.repositories.sensitive_files import HELD
+from oah.core.policy.repositories.withheld_work import has_preview, has_stopped_work
 from oah.errors import NotFound
-from oah.features.watches.model import OpenQuestion, RunResult, SessionFacts, SessionMark, Thread
+from oah.features.watches.model import OpenQuestion, RunResult, SessionFacts, SessionSummary, Thread
 from oah.features.watches.rules import reading
 from oah.features.watches.services import change_repairs
 from oah.ports.store.protocol import RunFilter
@@ -76,14 +76,14 @@ class SessionReader:
         )
 
     def read_local_states(
-        self, threads: Mapping[ItemRef, Thread], marks: Mapping[ItemRef, SessionMark | None]
+        self, threads: Mapping[ItemRef, Thread], marks: Mapping[ItemRef, SessionSummary | None]
     ) -> tuple[dict[ItemRef, str], set[ItemRef]]:
         """Return a digest of each active thread's session and linked thread, and the items that have work to do."""
         states = {}
         working = set()
         for ref, thread in threads.items():
             mark = marks.get(ref)
-            session: SessionMark | SessionFacts | None = mark
+            session: SessionSummary | SessionFacts | None = mark
             if thread.run_id or thread.review or (mark and mark.is_busy):
                 session = self.read(thread.review.session_id if thread.review else thread.session_id, thread.run_id)
             if session is not mark or reading.has_duties(thread):

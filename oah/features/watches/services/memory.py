@@ -55,13 +55,15 @@ class RecentChanges:
         """Return the items that have not been read at all since their change."""
         return {each.ref for each in self._first_seen if each not in self._read}
 
-    def settle(self, read: Collection[ItemRef], now: datetime, settle_time: timedelta) -> None:
+    def record_poll(self, read: Collection[ItemRef], now: datetime, timestamp_precision: timedelta) -> None:
         """Record the items that a poll at `now` has read.
 
-        Their updates become settled if they were first seen at least `settle_time` ago.
+        Their updates become settled if they were first seen at least `timestamp_precision` ago.
         """
         self._read |= {each for each in self._first_seen if each.ref in read}
-        self._settled |= {each for each, at in self._first_seen.items() if each.ref in read and at + settle_time <= now}
+        self._settled |= {
+            each for each, at in self._first_seen.items() if each.ref in read and at + timestamp_precision <= now
+        }
 
     def advance(self, cursor: datetime, unread: Collection[ItemRef], now: datetime) -> datetime:
         """Return the new cursor, which does not pass the update of any item in `unread`.

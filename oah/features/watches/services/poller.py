@@ -225,7 +225,7 @@ class WatchPoller:
     def _note_reviews(self, watch: Watch, visit: Visit) -> None:
         """Load the threads again, because a review may have become due, started or ended during the visit."""
         if visit.has_read and watch.reviews is not None:
-            versions = {ref: version for ref, (version, _) in self._threads.list_marks(watch).items()}
+            versions = {ref: version for ref, (version, _) in self._threads.list_summaries(watch).items()}
             self._memories[watch.id].update_threads(versions, partial(self._threads.list_active_threads, watch))
 
     def _open(self, watch: Watch) -> Visit:

@@ -96,7 +96,7 @@ class ThreadReconciler:
             if not thread.is_live:  # A stop could not cancel the unread request that starts the session.
                 raise
             observer.errors.append(error)
-        view = self._settle(watch, project, observer, thread)
+        view = self._converge(watch, project, observer, thread)
         if observer.errors:
             raise observer.errors[0]
         if view is None:
@@ -107,7 +107,7 @@ class ThreadReconciler:
             self.threads.save_thread(watch, replace(view.thread, seen=seen))
         return reading.find_next_delay(view)
 
-    def _settle(self, watch: Watch, project: Project, observer: Observer, thread: Thread) -> ThreadView | None:
+    def _converge(self, watch: Watch, project: Project, observer: Observer, thread: Thread) -> ThreadView | None:
         """Apply actions until none is due, and return the last view. Return None if some may be left."""
         is_complete = not observer.errors
         for _ in range(_MAX_ACTIONS):

@@ -40,7 +40,7 @@ class LocalState:
 
 def read_local_state(watch: Watch, memory: WatchMemory, store: ThreadRepository, reader: SessionReader) -> LocalState:
     """Query the records with which a visit starts. Raises `Unavailable`."""
-    marks = store.list_marks(watch)
+    marks = store.list_summaries(watch)
     versions = {ref: version for ref, (version, _) in marks.items()}
     threads = memory.update_threads(versions, partial(store.list_active_threads, watch))
     digests, working = reader.read_local_states(threads, {ref: mark for ref, (_, mark) in marks.items()})
@@ -110,7 +110,7 @@ class Visit:
         )
         read = self._read_all({each: self._rank(each) for each in ranked}, has_time)
         schedule.has_backlog = bool(news - read) and not self.errors
-        memory.changes.settle(read, self._now, self._project.settle_time)
+        memory.changes.record_poll(read, self._now, self._project.timestamp_precision)
         return memory.changes.advance(self._watch.cursor, due - read, self._now)
 
     def recheck(self, has_time: Callable[[], bool], survey_interval: timedelta) -> None:
@@ -133,7 +133,7 @@ class Visit:
         reviews = self._memory.awaiting_only_review
         due = {ref: Priority.REVIEW if ref in reviews else Priority.RECHECK for ref in refs}
         read = self._read_all(due, has_time) & self._memory.unread_reviews
-        self._memory.changes.settle(read, self._now, self._project.settle_time)
+        self._memory.changes.record_poll(read, self._now, self._project.timestamp_precision)
         self._memory.unread_reviews -= read
 
     @cached_property

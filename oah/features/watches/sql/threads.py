@@ -43,7 +43,7 @@ from oah.features.watches.model import (
     Proposal,
     Review,
     Seen,
-    SessionMark,
+    SessionSummary,
     Thread,
     Unfinished,
     Watch,
@@ -82,14 +82,14 @@ class ThreadRepository(Repository):
         with self._database.read() as connection:
             return set(connection.scalars(select(watch_threads.c.watch_id).filter_by(active=True).where(has_run)))
 
-    def list_marks(self, watch: Watch) -> dict[ItemRef, tuple[int, SessionMark | None]]:
+    def list_summaries(self, watch: Watch) -> dict[ItemRef, tuple[int, SessionSummary | None]]:
         """Return each active thread's version, and a summary of its session if that exists.
 
         This query is cheap. The summary changes whenever anything happens in the session.
         """
         with self._database.read() as connection:
             rows = connection.execute(_MARKS, {"watch_id": watch.id}).mappings().all()
-        return {ItemRef(ItemKind(row["kind"]), row["number"]): (row["version"], _mark_from_row(row)) for row in rows}
+        return {ItemRef(ItemKind(row["kind"]), row["number"]): (row["version"], _summary_from_row(row)) for row in rows}
 
     def record_outcome(self, watch: Watch, number: int, state: str) -> None:
         """Record that a pull request is open, merged or closed, if a session has opened it."""
@@ -154,8 +154,8 @@ class ThreadRepository(Repository):
             return decode_readable(_proposal_from_row, connection.execute(query))
 
 
-def _mark_from_row(row: RowMapping) -> SessionMark | None:
-    return None if row["state"] is None else SessionMark(row["state"], row["event_seq"], bool(row["is_busy"]))
+def _summary_from_row(row: RowMapping) -> SessionSummary | None:
+    return None if row["state"] is None else SessionSummary(row["state"], row["event_seq"], bool(row["is_busy"]))
 
 
 def _identify(watch: Watch, ref: ItemRef) -> dict[str, Any]:

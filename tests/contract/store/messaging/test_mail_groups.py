@@ -44,14 +44,14 @@ def test_stored_messages_are_shared_by_the_members(mail: MailDriver) -> None:
 def test_ack_succeeds_once(mail: MailDriver) -> None:
     box = filled(mail, 2)
     first, second = mail.lease(box)
-    assert mail.store.queue_groups.settle_lease(box, first.lease_id, ack=True)
-    assert not mail.store.queue_groups.settle_lease(box, first.lease_id, ack=True)
-    assert not mail.store.queue_groups.settle_lease(box, first.lease_id, ack=False)
-    assert not mail.store.queue_groups.settle_lease(box, "no\0thing", ack=True)
-    assert not mail.store.queue_groups.settle_lease(MailboxId("none"), second.lease_id, ack=True)
+    assert mail.store.queue_groups.end_lease(box, first.lease_id, ack=True)
+    assert not mail.store.queue_groups.end_lease(box, first.lease_id, ack=True)
+    assert not mail.store.queue_groups.end_lease(box, first.lease_id, ack=False)
+    assert not mail.store.queue_groups.end_lease(box, "no\0thing", ack=True)
+    assert not mail.store.queue_groups.end_lease(MailboxId("none"), second.lease_id, ack=True)
     assert mail.texts(box) == ["2"]
     mail.pass_time(2 * MINUTE)
-    assert not mail.store.queue_groups.settle_lease(box, second.lease_id, ack=True), "its lease has ended"
+    assert not mail.store.queue_groups.end_lease(box, second.lease_id, ack=True), "its lease has ended"
     assert seqs(mail.lease(box)) == [2]
 
 
@@ -61,11 +61,11 @@ def test_untried_nack_does_not_count_as_attempt(mail: MailDriver) -> None:
         [leased] = mail.lease(box, most_attempts=2)
         assert leased.attempt == 1
         turn = mail.store.mailboxes.get_changed_heads({box: None})[box].turn
-        assert mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=False, untried=True)
-        assert not mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=False, untried=True)
+        assert mail.store.queue_groups.end_lease(box, leased.lease_id, ack=False, untried=True)
+        assert not mail.store.queue_groups.end_lease(box, leased.lease_id, ack=False, untried=True)
         assert mail.store.mailboxes.get_changed_heads({box: None})[box].turn == turn + 1
     [leased] = mail.lease(box, most_attempts=2)
-    assert mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=True)
+    assert mail.store.queue_groups.end_lease(box, leased.lease_id, ack=True)
 
 
 def test_two_groups_are_independent(mail: MailDriver) -> None:
@@ -73,10 +73,10 @@ def test_two_groups_are_independent(mail: MailDriver) -> None:
     lease_a, lease_b = mail.lease(box, "a"), mail.lease(box, "b", limit=1)
     assert (seqs(lease_a), seqs(lease_b)) == ([1, 2, 3], [1])
     for each in lease_a:
-        assert mail.store.queue_groups.settle_lease(box, each.lease_id, ack=True)
+        assert mail.store.queue_groups.end_lease(box, each.lease_id, ack=True)
     assert mail.texts(box) == ["1", "2", "3"]
     assert mail.lease(box, "a") == []
-    assert mail.store.queue_groups.settle_lease(box, lease_b[0].lease_id, ack=True)
+    assert mail.store.queue_groups.end_lease(box, lease_b[0].lease_id, ack=True)
     assert mail.texts(box) == ["2", "3"]
     assert seqs(mail.lease(box, "b")) == [2, 3]
     assert seqs(mail.lease(box, "c")) == [2, 3]
@@ -104,7 +104,7 @@ def test_expired_lease_is_redelivered(mail: MailDriver) -> None:
     assert mail.store.message_expiry.find_mailboxes_with_expired_leases(boxes) == set()
     again = mail.lease(box, holder="h2")
     assert [(each.message.seq, each.attempt) for each in again] == [(1, 2), (2, 2)]
-    assert not mail.store.queue_groups.settle_lease(box, held.lease_id, ack=True), (
+    assert not mail.store.queue_groups.end_lease(box, held.lease_id, ack=True), (
         "a late ack of an old lease changes nothing"
     )
     assert mail.texts(box) == ["1", "2"]
@@ -144,8 +144,8 @@ def test_extending_leases_prevents_redelivery(mail: MailDriver) -> None:
 def test_nack_redelivers_with_optional_delay(mail: MailDriver) -> None:
     box = filled(mail, 2)
     first, second = mail.lease(box)
-    assert mail.store.queue_groups.settle_lease(box, first.lease_id, ack=False)
-    assert mail.store.queue_groups.settle_lease(box, second.lease_id, ack=False, delay=MINUTE)
+    assert mail.store.queue_groups.end_lease(box, first.lease_id, ack=False)
+    assert mail.store.queue_groups.end_lease(box, second.lease_id, ack=False, delay=MINUTE)
     [again] = mail.lease(box, holder="h2")
     assert (again.message.seq, again.attempt) == (1, 2)
     mail.pass_time(40 * SECOND)
@@ -162,7 +162,7 @@ def test_redelivery_keeps_priority_order(mail: MailDriver) -> None:
     [critical] = mail.lease(box, limit=1)
     assert critical.message.payload == b"c1"
     mail.send("c2", priority=Priority.CRITICAL)
-    mail.store.queue_groups.settle_lease(box, critical.lease_id, ack=False)
+    mail.store.queue_groups.end_lease(box, critical.lease_id, ack=False)
     assert [each.message.payload for each in mail.lease(box)] == [b"c1", b"c2", b"u1", b"n1", b"n2"]
 
 
@@ -179,7 +179,7 @@ def test_deleted_and_expired_messages_are_not_leased(mail: MailDriver) -> None:
     mail.send("short", ttl=30 * SECOND)
     leased = mail.lease(box, lease=20 * SECOND)
     assert mail.store.messages.delete_message(box, 1)
-    assert not mail.store.queue_groups.settle_lease(box, leased[0].lease_id, ack=True)
+    assert not mail.store.queue_groups.end_lease(box, leased[0].lease_id, ack=True)
     mail.pass_time(31 * SECOND)
     assert seqs(mail.lease(box, holder="h2")) == [2]
     mail.store.message_expiry.sweep_mailboxes()
@@ -195,7 +195,7 @@ def test_attempts_are_counted_and_the_last_makes_a_dead_letter(mail: MailDriver)
     mail.store.queue_groups.release_holder("h1")
     [last] = mail.lease(box, most_attempts=3)
     assert last.attempt == 3
-    assert mail.store.queue_groups.settle_lease(box, last.lease_id, ack=False)
+    assert mail.store.queue_groups.end_lease(box, last.lease_id, ack=False)
     assert mail.lease(box) == mail.ready(box) == []
     [found] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter(kind=DeadLetterKind.MESSAGE)).items
     letter = mail.store.dead_letters.get_dead_letter(found.id, DEFAULT_WORKSPACE)
@@ -224,7 +224,7 @@ def test_dead_letter_does_not_affect_other_groups(mail: MailDriver) -> None:
     box = filled(mail, 1)
     mail.lease(box, "b", limit=1)
     [bad] = mail.lease(box, "a", most_attempts=1)
-    mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
+    mail.store.queue_groups.end_lease(box, bad.lease_id, ack=False)
     assert mail.texts(box) == ["1"]
     assert mail.lease(box, "a") == []
     [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
@@ -237,8 +237,8 @@ def test_redrive_delivers_only_to_original_group(mail: MailDriver) -> None:
     box = filled(mail, 3)
     bad, *_ = mail.lease(box, "a", most_attempts=1, limit=1)
     for each in mail.lease(box, "b"):
-        mail.store.queue_groups.settle_lease(box, each.lease_id, ack=True)
-    mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
+        mail.store.queue_groups.end_lease(box, each.lease_id, ack=True)
+    mail.store.queue_groups.end_lease(box, bad.lease_id, ack=False)
     assert mail.texts(box) == ["2", "3"]
     [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
     turn = mail.store.mailboxes.get_changed_heads({box: None})[box].turn
@@ -252,15 +252,15 @@ def test_redrive_delivers_only_to_original_group(mail: MailDriver) -> None:
     assert mail.lease(box, "b") == []
     [twice] = mail.store.dead_letters.redrive_chunk([letter.id], DEFAULT_WORKSPACE, by="ops")
     assert twice.code == "already_redriven"
-    assert not mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=True)
-    assert mail.store.queue_groups.settle_lease(box, again[0].lease_id, ack=True)
+    assert not mail.store.queue_groups.end_lease(box, bad.lease_id, ack=True)
+    assert mail.store.queue_groups.end_lease(box, again[0].lease_id, ack=True)
     assert mail.texts(box) == ["2", "3"]
 
 
 def test_redrive_requires_mailbox_with_same_address(mail: MailDriver) -> None:
     box = filled(mail, 1)
     [bad] = mail.lease(box, most_attempts=1)
-    mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
+    mail.store.queue_groups.end_lease(box, bad.lease_id, ack=False)
     [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
     mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
     [refused] = mail.store.dead_letters.redrive_chunk([letter.id], DEFAULT_WORKSPACE, by="ops")
@@ -276,7 +276,7 @@ def test_redrive_moves_message_out_of_deleted_mailbox(mail: MailDriver) -> None:
     box = filled(mail, 1)
     mail.lease(box, "b")
     [bad] = mail.lease(box, "a", most_attempts=1)
-    mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
+    mail.store.queue_groups.end_lease(box, bad.lease_id, ack=False)
     [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
     mail.store.mailboxes.delete_mailbox(DEFAULT_WORKSPACE, "team.reviews")
     new = mail.box()
@@ -291,7 +291,7 @@ def test_redrive_resets_expired_ttl(mail: MailDriver) -> None:
     mail.send("mortal", ttl=MINUTE)
     mail.lease(box, "b", lease=10 * MINUTE)
     [bad] = mail.lease(box, "a", most_attempts=1)
-    mail.store.queue_groups.settle_lease(box, bad.lease_id, ack=False)
+    mail.store.queue_groups.end_lease(box, bad.lease_id, ack=False)
     [letter] = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
     mail.pass_time(2 * MINUTE)
     [done] = mail.store.dead_letters.redrive_chunk([letter.id], DEFAULT_WORKSPACE, by="ops")
@@ -309,7 +309,7 @@ def test_pruned_group_receives_unacked_messages_once(mail: MailDriver) -> None:
     again = mail.lease(box)
     assert [(each.message.seq, each.attempt) for each in again] == [(1, 2), (2, 1)]
     for each in again:
-        assert mail.store.queue_groups.settle_lease(box, each.lease_id, ack=True)
+        assert mail.store.queue_groups.end_lease(box, each.lease_id, ack=True)
     assert mail.texts(box) == []
 
 
@@ -320,7 +320,7 @@ def test_a_lease_names_its_mailbox(mail: MailDriver) -> None:
     for name in ("none", "a\0b"):
         with pytest.raises(NotFound):
             mail.store.queue_groups.get_mailbox_for_lease(name)
-    mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=True)
+    mail.store.queue_groups.end_lease(box, leased.lease_id, ack=True)
     with pytest.raises(NotFound):
         mail.store.queue_groups.get_mailbox_for_lease(leased.lease_id)
 
@@ -335,7 +335,7 @@ def test_idle_group_is_pruned(mail: MailDriver) -> None:
     mail.pass_time(timedelta(days=2))
     mail.store.message_expiry.sweep_mailboxes()
     [leased] = mail.lease(box, "a")
-    assert mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=True)
+    assert mail.store.queue_groups.end_lease(box, leased.lease_id, ack=True)
     assert mail.texts(box) == []
 
 
@@ -353,7 +353,7 @@ def test_concurrent_members_lease_distinct_messages(mail: MailDriver) -> None:
                 return received
             for each in leased:
                 received.append(each.message.seq)
-                assert store.queue_groups.settle_lease(box, each.lease_id, ack=True)
+                assert store.queue_groups.end_lease(box, each.lease_id, ack=True)
 
     with ThreadPoolExecutor(len(stores)) as pool:
         handed = Counter(seq for share in pool.map(member, range(len(stores))) for seq in share)
@@ -393,7 +393,7 @@ def test_finished_message_stays_until_every_group_has_finished_it(mail: MailDriv
 def test_each_group_has_its_own_dead_letter_of_a_message(mail: MailDriver) -> None:
     box, groups = filled(mail, 1), ("billing", "shipping")
     for [leased] in [mail.lease(box, group, most_attempts=1) for group in groups]:
-        mail.store.queue_groups.settle_lease(box, leased.lease_id, ack=False)
+        mail.store.queue_groups.end_lease(box, leased.lease_id, ack=False)
     letters = mail.store.dead_letters.list_dead_letters(DeadLetterFilter()).items
     results = mail.store.dead_letters.redrive_chunk([each.id for each in letters], None, by="test")
     assert [each.code for each in results] == [None, None]

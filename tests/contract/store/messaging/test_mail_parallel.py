@@ -104,7 +104,7 @@ def test_concurrent_operations_preserve_invariants(mail: MailDriver) -> None:
                 for leased in store.queue_groups.lease_messages(
                     box, f"g{chance.randrange(2)}", holder=f"h{number}", limit=5, lease=MINUTE / 600, most_attempts=2
                 ):
-                    store.queue_groups.settle_lease(box, leased.lease_id, ack=chance.random() < 0.5)
+                    store.queue_groups.end_lease(box, leased.lease_id, ack=chance.random() < 0.5)
             elif move == 7:
                 store.message_expiry.sweep_mailboxes()
             elif move == 8:

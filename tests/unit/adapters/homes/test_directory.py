@@ -108,7 +108,7 @@ def test_directory_that_was_restored_here_keeps_its_later_changes(hosts, unsaved
 
 def test_concurrent_workers_agree_on_disk_id(hosts: Hosts) -> None:
     with ThreadPoolExecutor(8) as pool:
-        marks = set(pool.map(lambda _: hosts.host("a").mark(), range(32)))
+        marks = set(pool.map(lambda _: hosts.host("a").read_storage_id(), range(32)))
     assert len(marks) == 1 and "" not in marks
     assert [path.name for path in (hosts.root / "a" / "homes").iterdir()] == [".mark"]
 

@@ -158,7 +158,7 @@ def test_deny_rules_see_paths_but_not_file_contents():
 )
 def test_hook_matches_continued_commands_and_lines_of_mcp_arguments(tmp_path, name, arguments, status):
     rules = [auto_answer.CallRule(auto_answer.Action.DENY, "no", each) for each in ("git push.*--force", r"^DROP\b")]
-    spec = SimpleNamespace(call_rules=rules, start_directory="/", holds_calls=False, uid=None, gid=None)
+    spec = SimpleNamespace(call_rules=rules, start_directory="/", delays_calls=False, uid=None, gid=None)
     for file, text in ToolHook(spec, tmp_path, OptionsTable()).build_files().items():
         (tmp_path / file).write_text(text)
     call = json.dumps({"tool_name": name, "tool_input": arguments})
@@ -170,7 +170,7 @@ def test_hook_matches_continued_commands_and_lines_of_mcp_arguments(tmp_path, na
 @pytest.mark.parametrize(("answer", "status"), [("yes", 0), ("no", 2), (None, 2)])
 def test_held_call_runs_only_after_an_explicit_approval(tmp_path, answer, status):
     rules = [auto_answer.CallRule(auto_answer.Action.ASK, "risky", "deploy")]
-    spec = SimpleNamespace(call_rules=rules, start_directory="/", holds_calls=False, uid=None, gid=None)
+    spec = SimpleNamespace(call_rules=rules, start_directory="/", delays_calls=False, uid=None, gid=None)
     hook = ToolHook(spec, tmp_path, OptionsTable())
     for file, text in hook.build_files().items():
         (tmp_path / file).write_text(text)
@@ -178,7 +178,7 @@ def test_held_call_runs_only_after_an_explicit_approval(tmp_path, answer, status
     with subprocess.Popen(["sh", tmp_path / "guard"], stdin=subprocess.PIPE, env=env, text=True) as process:
         json.dump({"tool_name": "Bash", "tool_input": {"command": "make deploy"}}, process.stdin)
         process.stdin.close()
-        held = eventually(hook.take_held)
+        held = eventually(hook.take_pending)
         if answer is None:  # A verdict without its text, as on a full disk.
             (tmp_path / held.record["verdict"]).touch()
         else:

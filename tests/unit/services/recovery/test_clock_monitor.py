@@ -37,7 +37,7 @@ def watching() -> tuple[ClockMonitor, ManualClock, Server, Server]:
     for _ in range(8):
         watch.poll()
         clock.seconds += 1
-    assert not watch.on_hold()
+    assert not watch.is_suspended()
     return watch, clock, database, redis
 
 
@@ -47,9 +47,9 @@ def test_clock_jump_after_idle_period_suspends_recovery() -> None:
     redis.step = 60
     assert watch.check()
     clock.seconds += 5.9
-    assert watch.on_hold()
+    assert watch.is_suspended()
     clock.seconds += 0.2
-    assert not watch.on_hold()
+    assert not watch.is_suspended()
 
 
 def test_clock_jump_is_undetected_without_baseline() -> None:
@@ -73,9 +73,9 @@ def test_database_outage_suspends_recovery_for_one_lease() -> None:
     clock.seconds += 1
     assert watch.poll()
     clock.seconds += 5.9
-    assert watch.on_hold()
+    assert watch.is_suspended()
     clock.seconds += 0.2
-    assert not watch.on_hold()
+    assert not watch.is_suspended()
 
 
 def test_redis_or_brief_database_outage_does_not_suspend_recovery() -> None:

@@ -46,7 +46,7 @@ def show(post):
 @pytest.mark.parametrize("post", list_samples())
 def test_sample_is_valid_and_keeps_its_mark_when_shortened(post):
     assert (find_invalid(post.blocks), find_invalid(post.shorten().blocks)) == (None, None)
-    assert (post.blocks[-1]["type"], post.shorten().mark) == ("context", post.mark)
+    assert (post.blocks[-1]["type"], post.shorten().tag) == ("context", post.tag)
 
 
 def list_markdown(written):
@@ -71,8 +71,8 @@ def test_long_reply_continues_in_further_posts(reply, piece):
     assert (len(texts) > 1, max(map(len, texts)) <= 10_000, texts[-1].endswith("The conclusion")) == (True,) * 3
     assert (sum(each.count(piece) for each in texts), LIVE.search("".join(texts))) == (reply.count(piece), None)
     assert not reply.startswith("```") or all(each.startswith("```") for each in texts)
-    marks = [each.mark for each in written]
-    assert (len(set(marks)), marks[-1]) == (len(marks), posts.mark_state(ENDED))
+    tags = [each.tag for each in written]
+    assert (len(set(tags)), tags[-1]) == (len(tags), posts.tag_state(ENDED))
 
 
 def test_endless_reply_names_its_cut():
@@ -195,7 +195,7 @@ def test_question_lists_its_options_once_and_fits_an_edit():
         2,
     )
     edited = posts.remove_buttons(post, "Ann answered.")
-    assert (2_900 < len(escape(edited.blocks[1]["text"]["text"])) <= 3_000, edited.mark) == (True, post.mark)
+    assert (2_900 < len(escape(edited.blocks[1]["text"]["text"])) <= 3_000, edited.tag) == (True, post.tag)
 
 
 @pytest.mark.parametrize(
@@ -224,9 +224,9 @@ def test_explanation_has_the_last_message_and_the_long_ones(messages, shown):
 
 
 def test_long_explanation_has_marks_that_no_answer_refers_to():
-    marks = [each.mark for each in posts.write_explanation(RUN, 2, ["word " * 3_000], CONSOLE)]
-    assert len(set(marks)) == 2
-    thread = [Message(timestamp="9.0", bot="B1", marks=[each]) for each in ("oah:run_1:q1", *marks)]
+    tags = [each.tag for each in posts.write_explanation(RUN, 2, ["word " * 3_000], CONSOLE)]
+    assert len(set(tags)) == 2
+    thread = [Message(timestamp="9.0", bot="B1", tags=[each]) for each in ("oah:run_1:q1", *tags)]
     assert posts.find_question_before(thread, Message(timestamp="10.0"), APP)[1:] == ("run_1", 1)
 
 
@@ -237,7 +237,7 @@ def test_cut_question_and_fixed_field_say_what_to_do():
 
 
 @pytest.mark.parametrize(
-    ("marks", "question"),
+    ("tags", "question"),
     [
         (["oah:run_1:q3"], ("run_1", 3)),
         (["oah:run_1:q3", "oah:run_2:start", "oah:run_3:q1"], ("run_3", 1)),
@@ -246,11 +246,11 @@ def test_cut_question_and_fixed_field_say_what_to_do():
         (["later"], None),
     ],
 )
-def test_answer_belongs_to_the_last_question_that_its_writer_could_see(marks, question):
+def test_answer_belongs_to_the_last_question_that_its_writer_could_see(tags, question):
     special = {
-        "other app": Message(timestamp="1.0", bot="B2", marks=["oah:run_1:q3"]),
-        "later": Message(timestamp="11.0", bot="B1", marks=["oah:run_1:q3"]),
+        "other app": Message(timestamp="1.0", bot="B2", tags=["oah:run_1:q3"]),
+        "later": Message(timestamp="11.0", bot="B1", tags=["oah:run_1:q3"]),
     }
-    messages = [special.get(each) or Message(timestamp="9.0", bot="B1", marks=[each]) for each in marks]
+    messages = [special.get(each) or Message(timestamp="9.0", bot="B1", tags=[each]) for each in tags]
     found = posts.find_question_before(messages, Message(timestamp="10.0"), APP)
     assert (found and found[1:]) == question

@@ -59,7 +59,7 @@ def holds_after(tmp_path, monkeypatch):
             with transcript.open("a") as file:
                 file.write(json.dumps(event) + "\n")
             signals.read(force=True)
-        return signals.holds_turn
+        return signals.keeps_turn_open
 
     return holds_after
 

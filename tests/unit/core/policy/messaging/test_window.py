@@ -26,7 +26,7 @@ def simulate(arrivals, duration, *, is_concurrent, pace=None):
             member.open(now)
         while backlog and backlog[-1][1] <= now and member.room:
             seq, _ = backlog.pop()
-            member.hold(seq, now)
+            member.add(seq, now)
             free_at = (now if is_concurrent else max(now, free_at)) + duration()
             heapq.heappush(running, (free_at, seq))
     return now, held
@@ -57,7 +57,7 @@ def test_concurrent_member_takes_at_most_twice_as_long_as_without_a_window(arriv
 
 def fill(member, now):
     for _ in range(member.room):
-        member.hold(len(member.waiting), now)
+        member.add(len(member.waiting), now)
 
 
 def test_silence_doubles_a_full_window():
@@ -88,7 +88,7 @@ def test_new_member_takes_over_its_groups_pace():
 
 def test_nothing_follows_a_suspect_until_it_is_acknowledged():
     member = MemberWindow(Pace())
-    member.hold(1, 0, is_suspect=True)
+    member.add(1, 0, is_suspect=True)
     assert member.room == 0
     member.acknowledge(1, 1)
     assert member.room > 0
@@ -99,14 +99,19 @@ def test_overtaken_messages_count_as_started():
     fill(member, 0)
     member.acknowledge(1, 1)
     member.acknowledge(99, 1)
-    assert (member.holds(0), member.holds(1), member.release(), member.holds(0)) == (True, False, [2, 3], False)
+    assert (member.has_received(0), member.has_received(1), member.release(), member.has_received(0)) == (
+        True,
+        False,
+        [2, 3],
+        False,
+    )
 
 
 def test_memory_is_bounded_for_a_member_that_never_acknowledges(monkeypatch):
     monkeypatch.setattr(window, "MAX_TRACKED", 3)
     member = MemberWindow(Pace())
     for seq in range(5):
-        member.hold(seq, 0)
+        member.add(seq, 0)
     assert member.release() == [2, 3, 4]
 
 

@@ -30,26 +30,26 @@ def _run(offsets: list[float], *, every: float = 1.0, width: float = 0.01) -> Cl
 
 def test_a_new_leader_holds_for_one_lease() -> None:
     seen = record_clock_sample(create_clock_state(100, RULES), _read(100, 5), RULES)
-    assert seen.on_hold(105.9)
-    assert not seen.on_hold(106)
+    assert seen.is_suspended(105.9)
+    assert not seen.is_suspended(106)
 
 
 def test_jump_in_either_direction_holds_for_one_lease() -> None:
     for step in (60.0, -60.0, 1.2, -1.2):
         seen = _run([0, 0, step])
-        assert seen.on_hold(102 + 5.9), step
-        assert not seen.on_hold(102 + 6.1), step
+        assert seen.is_suspended(102 + 5.9), step
+        assert not seen.is_suspended(102 + 6.1), step
         assert abs(seen.last_step - step) < 0.1
 
 
 def test_a_second_step_prolongs_the_hold() -> None:
-    assert _run([0, 60, 60, 0]).on_hold(103 + 5.9)
+    assert _run([0, 60, 60, 0]).is_suspended(103 + 5.9)
 
 
 def test_small_steps_add_up_within_a_lease() -> None:
-    assert _run([0, 0.6, 1.2]).on_hold(103)
+    assert _run([0, 0.6, 1.2]).is_suspended(103)
     slow = _run([0, 0.6, 1.2, 1.8], every=10)
-    assert not slow.on_hold(131)
+    assert not slow.is_suspended(131)
 
 
 def test_baseline_resets_after_jump() -> None:
@@ -61,19 +61,19 @@ def test_baseline_resets_after_jump() -> None:
 def test_slow_reading_holds_until_next_accurate_one() -> None:
     seen = record_clock_sample(_run([0, 0]), _read(102, 60, width=0.6), RULES)
     assert seen.imprecise
-    assert seen.on_hold(102.6)
+    assert seen.is_suspended(102.6)
     good = record_clock_sample(seen, _read(103, 0), RULES)
-    assert not good.on_hold(103)
+    assert not good.is_suspended(103)
 
 
 @given(st.lists(st.floats(-0.4, 0.4), min_size=1, max_size=40), st.floats(0, 0.2))
 def test_noise_within_the_margin_never_holds(offsets: list[float], width: float) -> None:
-    assert not _run(offsets, width=width).on_hold(0)
+    assert not _run(offsets, width=width).is_suspended(0)
 
 
 @given(st.floats(-1e6, 1e6).filter(lambda step: abs(step) > 1.1), st.integers(1, 10))
 def test_every_jump_beyond_the_margin_is_seen(step: float, before: int) -> None:
-    assert _run([0.0] * before + [step]).on_hold(100 + before)
+    assert _run([0.0] * before + [step]).is_suspended(100 + before)
 
 
 @given(st.integers(1, 100))
@@ -93,5 +93,5 @@ def test_slow_reading_keeps_the_hold_and_the_last_step() -> None:
 
 
 def test_small_steps_backward_add_up() -> None:
-    assert _run([0, -0.75, -1.5]).on_hold(102)
-    assert not _run([0, -1], width=0).on_hold(101)
+    assert _run([0, -0.75, -1.5]).is_suspended(102)
+    assert not _run([0, -1], width=0).is_suspended(101)

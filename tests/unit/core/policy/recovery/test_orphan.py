@@ -20,10 +20,10 @@ views = st.builds(
     same_token=st.booleans(),
     life=st.none() | seconds,
     open_for=st.none() | ages,
-    on_hold=st.booleans(),
+    is_suspended=st.booleans(),
 )
 
-GONE = OrphanView(mark_age=LEASE, place=Placement.IDLE, same_token=False, life=None, open_for=LEASE, on_hold=False)
+GONE = OrphanView(mark_age=LEASE, place=Placement.IDLE, same_token=False, life=None, open_for=LEASE, is_suspended=False)
 
 
 def test_stale_redis_and_sql_confirmations_mean_orphan() -> None:
@@ -40,7 +40,7 @@ def test_each_condition_alone_keeps_the_owner() -> None:
     assert evaluate_owner(replace(GONE, mark_age=LEASE - second), RULES) == Restore(second)
     assert evaluate_owner(replace(GONE, open_for=LEASE - second), RULES) == Wait("shard_young")
     assert evaluate_owner(replace(GONE, open_for=None), RULES) == Wait("shard_young")
-    assert evaluate_owner(replace(GONE, on_hold=True), RULES) == Wait("on_hold")
+    assert evaluate_owner(replace(GONE, is_suspended=True), RULES) == Wait("on_hold")
 
 
 def test_lease_with_other_token_does_not_confirm_owner() -> None:
@@ -57,7 +57,7 @@ def test_orphan_never_has_live_lease_confirmation(view: OrphanView) -> None:
         assert not (witnessed and view.life is not None and view.life > timedelta(0))
         assert view.open_for is not None
         assert view.open_for >= LEASE
-        assert not view.on_hold
+        assert not view.is_suspended
 
 
 @given(views)

@@ -43,7 +43,7 @@ def test_name_or_marker_identifies_a_rebuildable_directory(path, is_directory, e
 
 
 def test_only_a_common_name_may_hold_work():
-    assert (snapshots.may_hold_work("build"), snapshots.may_hold_work("node_modules")) == (True, False)
+    assert (snapshots.may_contain_work("build"), snapshots.may_contain_work("node_modules")) == (True, False)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import pytest
 
 from oah.core.model.forges.forge import PullSummary
 from oah.core.model.providers.usage import Usage
-from oah.features.watches.model import Order, Seen, SessionMark, Thread, Unfinished
+from oah.features.watches.model import Order, Seen, SessionSummary, Thread, Unfinished
 from oah.features.watches.rules import reading
 from oah.features.watches.rules.decision import CONFLICT_DELAY
 from tests.support.samples.watch_views import BUSY, ISSUE, NOW, RED, SECOND, issue, own
@@ -81,7 +81,7 @@ def test_local_state_ignores_what_changes_all_the_time():
 
 
 def test_local_state_changes_with_the_session_and_the_linked_thread():
-    marks = [SessionMark("open", number, is_busy=False) for number in (1, 2)]
+    marks = [SessionSummary("open", number, is_busy=False) for number in (1, 2)]
     sessions = [None, *marks, BUSY, replace(BUSY, wait="paused"), replace(BUSY, wait="full")]
     changes = [{}, {"session_id": "s"}, {"ended": "x"}, {"stopped_at": NOW}, {"lifted_stop": NOW}]
     linked = [None, *(Thread(ref=ISSUE, **each) for each in (*changes, {"unfinished": Unfinished((), "failed")}))]

@@ -2,14 +2,15 @@
 
 A *preview* is work that nobody has asked to publish. Only the session's owner releases it. *Stopped work* comes from a
 request that was to be published, but that was cancelled or did not complete its turn. Any person's next request
-continues it, but a repair or a review does not. Either kind is a *hold*.
+continues it, but a repair or a review does not. Either kind is *withheld work*.
 """
 
 from collections.abc import Sequence
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 
-from oah.core.model.changes.change import read_mark
+from oah.core.model.changes.change import CHANGE_METADATA_KEY, read_change_link
 from oah.core.model.changes.task import RunBrief, SessionProgress
+from oah.core.model.forges.labels import WATCH_METADATA_KEY, is_explicit
 from oah.core.model.repositories.repository import Approval
 from oah.core.model.runs.report import DiffSummary
 from oah.core.model.runs.run import Run, RunStatus
@@ -30,6 +31,30 @@ class Leftover(StrEnum):
     DISCARDED = "discarded"
 
 
+class Publisher(Enum):
+    """On whose word a run publishes."""
+
+    NOBODY = auto()
+    OWNER = auto()
+    CHAT = auto()
+    """A person's request in a conversation, which a later one may take back."""
+    FORGE_REQUEST = auto()
+    """A writer's command or label in a watched repository."""
+    WATCH = auto()
+    """A repair or another run that a watch starts by itself."""
+    SCHEDULE = auto()
+
+    @property
+    def is_automatic(self) -> bool:
+        """Whether the session's owner has not submitted the run, so that it must wait for a preview."""
+        return self in (Publisher.FORGE_REQUEST, Publisher.WATCH, Publisher.SCHEDULE)
+
+    @property
+    def is_request(self) -> bool:
+        """Whether the run continues stopped work."""
+        return self in (Publisher.CHAT, Publisher.FORGE_REQUEST)
+
+
 NOTICES = {
     Leftover.DEFERRED: (
         "[OAH] Your earlier changes are not published yet. They will be after this turn, so undo any that this message"
@@ -42,6 +67,18 @@ NOTICES = {
     ),
     Leftover.DISCARDED: "[OAH] Your unpublished changes and commits were discarded. The files are those of the server.",
 }
+
+
+def find_publisher(run: Run, *, publishes: bool) -> Publisher:
+    """Return on whose word a run publishes. `publishes` says whether the run or its session asks for it."""
+    if not publishes:
+        return Publisher.NOBODY
+    change = run.metadata.get(CHANGE_METADATA_KEY)
+    if isinstance(change, dict) and change.get("scheduled") is True:
+        return Publisher.SCHEDULE
+    if WATCH_METADATA_KEY in run.metadata:
+        return Publisher.FORGE_REQUEST if is_explicit(run) else Publisher.WATCH
+    return Publisher.CHAT if awaits_corrections(run.options) else Publisher.OWNER
 
 
 def is_open(work: SessionProgress | None) -> bool:
@@ -70,7 +107,7 @@ def has_preview(work: SessionProgress | None, *, for_schedule: bool = False) -> 
     if work is None or checkout is None or not checkout.base_commit:
         return False
     approval, captured = checkout.approval, work.captured
-    is_in_change = read_mark(work.session) is not None
+    is_in_change = read_change_link(work.session) is not None
     if approval is not None and approval.scope in (("all", "schedule") if for_schedule else ("all",)):
         if is_in_change or captured is None or captured.id <= approval.run_id:  # IDs sort by time.
             return False
@@ -125,22 +162,22 @@ def find_correction(queue: Sequence[Run]) -> Run | None:
     return next((each for each in waiting if awaits_corrections(each.options)), None)
 
 
-def leaves_hold(diff: DiffSummary, approval: Approval, status: RunStatus) -> bool:
+def leaves_withheld_work(diff: DiffSummary, approval: Approval, status: RunStatus) -> bool:
     """Return whether the owner's run, which has written `approval`, leaves changes for which a watch must wait."""
     is_approved = approval.scope == "all" and status is not RunStatus.CANCELLED
     return bool(diff.unpushed) and not (is_approved or is_released(diff, approval))
 
 
-def describe_hold(session_id: str, diff: DiffSummary) -> str:
+def describe_withheld_work(session_id: str, diff: DiffSummary) -> str:
     """Write the warning of a run that makes a watch wait."""
     return (
         "the watch's repairs and reviews wait, because these files have unpublished changes:"
-        f" {name_files(diff.unpushed or (), diff.unpushed_count)}; {advise_on_hold(session_id)}"
+        f" {name_files(diff.unpushed or (), diff.unpushed_count)}; {advise_on_withheld_work(session_id)}"
     )
 
 
-def advise_on_hold(session_id: str) -> str:
-    """Name the commands that end a hold."""
+def advise_on_withheld_work(session_id: str) -> str:
+    """Name the commands that publish or drop withheld work."""
     return (
         f"publish them with `oah session publish {session_id}`,"
         f" or drop them with `oah session discard {session_id} --unpublished`"
@@ -161,7 +198,7 @@ def _is_outdated(work: SessionProgress) -> bool:
     The runs' ends decide, because a requeue puts runs out of the order of their IDs.
     """
     ended_at = work.approval_run.ended_at if work.approval_run else None
-    if ended_at is None or read_mark(work.session) is not None:
+    if ended_at is None or read_change_link(work.session) is not None:
         return False
     completed = (each for each in (work.captured, work.published) if each and each.status is RunStatus.COMPLETED)
     return any(each.ended_at is not None and each.ended_at > ended_at for each in completed)
