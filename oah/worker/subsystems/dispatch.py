@@ -7,13 +7,17 @@ from oah.core.model.fleet.worker import WorkerState
 from oah.runtime.loop import Loop
 from oah.runtime.signal import Signal
 from oah.services.dispatch.claim import ClaimSessions
+from oah.services.dispatch.settle import SettleRuns
 from oah.worker.context import WorkerContext
 from oah.worker.control.rollout_membership import RolloutMembership
 from oah.worker.dispatch.balancer import Balancer
 from oah.worker.dispatch.claim_gate import ClaimGate
+from oah.worker.dispatch.claim_planner import ClaimPlanner
 from oah.worker.dispatch.claimer import Claimer
 from oah.worker.dispatch.listener import DispatchListener
 from oah.worker.dispatch.notifier import Notifier
+from oah.worker.dispatch.question_recorder import QuestionRecorder
+from oah.worker.dispatch.return_recorder import ReturnRecorder
 from oah.worker.dispatch.run_starter import RunStarter
 from oah.worker.dispatch.settler import Settler
 from oah.worker.dispatch.warm_agent_evictor import WarmAgentEvictor
@@ -54,22 +58,32 @@ class Dispatch:
             worker_id=context.worker_id,
             on_change=self._allow_released_runs,
         )
+        service = SettleRuns(context.store, context.broker, context.epochs, context.telemetry)
+        questions = QuestionRecorder(
+            table, shared.waiting, service, profile=context.profile, store=context.store, telemetry=context.telemetry
+        )
+        returns = ReturnRecorder(
+            table,
+            service,
+            recover=context.recover,
+            store=context.store,
+            worker_id=context.worker_id,
+            drains_for_rollout=lambda: self.rollout.is_member and shared.lifecycle.is_leaving,
+        )
         self.settler = Settler(
             table,
             shared.warm_agents,
-            broker=context.broker,
+            service=service,
+            questions=questions,
+            returns=returns,
             clock=context.clock,
             epochs=context.epochs,
             outcomes=context.outcomes,
-            profile=context.profile,
-            recover=context.recover,
             rules=context.rules,
             store=context.store,
             telemetry=context.telemetry,
             worker_id=context.worker_id,
             wake=settle_thread.wake,
-            drains_for_rollout=lambda: self.rollout.is_member and shared.lifecycle.is_leaving,
-            waiting=shared.waiting,
             on_work_ready=signals.work_ready,
             on_events=self.notifier.notify_events,
             on_attempt_settled=signals.attempt_settled,
@@ -105,11 +119,9 @@ class Dispatch:
             telemetry=context.telemetry,
             worker_id=context.worker_id,
         )
-        self.claimer = Claimer(
+        planner = ClaimPlanner(
             table,
             capacity.slots,
-            claim=ClaimSessions(context.broker, context.epochs, context.telemetry),
-            starter=starter,
             avoided=context.avoided,
             claim_rules=context.claim_rules,
             clock=context.clock,
@@ -118,6 +130,20 @@ class Dispatch:
             serving=context.serving,
             sole_session=context.sole_session,
             worker_id=context.worker_id,
+            intake=intake,
+            waiting=shared.waiting,
+            shares=capacity.shares,
+            balancer=balancer,
+        )
+        self.claimer = Claimer(
+            table,
+            capacity.slots,
+            claim=ClaimSessions(context.broker, context.epochs, context.telemetry),
+            starter=starter,
+            planner=planner,
+            clock=context.clock,
+            rules=context.rules,
+            serving=context.serving,
             intake=intake,
             wake=claim_thread.wake,
             waiting=shared.waiting,

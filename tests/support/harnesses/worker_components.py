@@ -8,11 +8,15 @@ from oah.core.model.dispatch.lane import Lane
 from oah.core.model.runs.run import ReadyClass
 from oah.ports.store.protocol import QueuedSession
 from oah.services.dispatch.claim import ClaimSessions
+from oah.services.dispatch.settle import SettleRuns
 from oah.worker.capacity.lane_shares import LaneShares
 from oah.worker.capacity.memory_forecast import MemoryForecast
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.control.run_commands import RunCommandHandler
 from oah.worker.dispatch.balancer import Balancer
+from oah.worker.dispatch.claim_planner import ClaimPlanner
+from oah.worker.dispatch.question_recorder import QuestionRecorder
+from oah.worker.dispatch.return_recorder import ReturnRecorder
 from oah.worker.dispatch.run_starter import RunStarter
 from oah.worker.state.lifecycle import Intake, Lifecycle
 from oah.worker.state.waiting_runs import WaitingRuns
@@ -42,6 +46,16 @@ def build(component, context, *args, **given):
             case "balancer":
                 room = build(RoomMeter, context, args[1], waiting=given["waiting"], shares=given["shares"])
                 return build(Balancer, context, room)
+            case "planner":
+                shared = {each: given[each] for each in ("intake", "waiting", "shares", "balancer")}
+                return build(ClaimPlanner, context, *args, **shared)
+            case "service":
+                return SettleRuns(context.store, context.broker, context.epochs, context.telemetry)
+            case "questions":
+                waiting = build(WaitingRuns, context, args[0])
+                return build(QuestionRecorder, context, args[0], waiting, given["service"])
+            case "returns":
+                return build(ReturnRecorder, context, args[0], given["service"])
             case "claim":
                 return ClaimSessions(context.broker, context.epochs, context.telemetry)
             case "starter":
