@@ -20,8 +20,8 @@ PAGE_BYTES = 16 * 1024 * 1024
 SLOW_PAGE_FILES = 200
 """The limit of a page whose files each need a pass over an archive."""
 
-ListEntries = Callable[[str], Iterable[FileEntry]]
-ReadFile = Callable[[str, IO[bytes]], FileStatus]
+type ListEntries = Callable[[str], Iterable[FileEntry]]
+type ReadFile = Callable[[str, IO[bytes]], FileStatus]
 
 
 @dataclass(frozen=True, slots=True)

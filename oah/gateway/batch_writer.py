@@ -22,8 +22,8 @@ RETRY_TIMEOUT_SECONDS = 3.0
 """How long to retry a batch. This must be less than the clients' five-second request timeout."""
 RETRY_DELAY_SECONDS = 0.1
 
-SendResult = SendReceipt | OahError
-StoreBatch = Callable[[Sequence[PublishedMessage]], Awaitable[Sequence[SendReceipt | RequestError]]]
+type SendResult = SendReceipt | OahError
+type StoreBatch = Callable[[Sequence[PublishedMessage]], Awaitable[Sequence[SendReceipt | RequestError]]]
 
 
 class BatchWriter:

@@ -102,5 +102,5 @@ class FileExchange(Protocol):
         ...
 
 
-OpenExchange = Callable[[Session, Run, PreparedHome, Callable[[], bool]], FileExchange]
+type OpenExchange = Callable[[Session, Run, PreparedHome, Callable[[], bool]], FileExchange]
 """The last argument returns whether the run was cancelled, which ends a stuck command."""

@@ -92,7 +92,7 @@ class Ticket(Protocol):
         """End the request. Does not block."""
 
 
-TicketOffice = Callable[[Set[str]], Ticket | None]
+type TicketOffice = Callable[[Set[str]], Ticket | None]
 """Returns a ticket for a request with these placeholders, or None if they are not valid. Does not block."""
 
 

@@ -15,7 +15,7 @@ from oah.core.policy.storage.spare_directories import SeedUse, SpareKey
 
 Proceed = Callable[[], None]
 """Called between the steps of a long operation. It may wait, and it raises to end the operation."""
-BuildOutcome = Literal["built", "current", "not_stored", "no_space", "failed"]
+type BuildOutcome = Literal["built", "current", "not_stored", "no_space", "failed"]
 
 
 class Abandoned(Exception):

@@ -17,7 +17,7 @@ from oah.runtime.component import ThreadComponent
 
 log = logging.getLogger(__name__)
 
-EventWait = Callable[[threading.Event, float], bool]
+type EventWait = Callable[[threading.Event, float], bool]
 """Function that waits for an event with a timeout in seconds, and returns whether it is set."""
 
 

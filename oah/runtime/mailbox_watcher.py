@@ -22,7 +22,7 @@ POLL_INTERVAL = timedelta(seconds=2)
 MIN_POLL_INTERVAL = timedelta(milliseconds=50)
 """Minimum delay before the extra poll that is scheduled for a mailbox's expiry."""
 
-MailboxCallback = Callable[[MailboxId, MailboxHead], None]
+type MailboxCallback = Callable[[MailboxId, MailboxHead], None]
 
 
 @dataclass(slots=True)

@@ -16,7 +16,7 @@ from oah.runtime.listeners import bind_socket
 
 log = logging.getLogger(__name__)
 
-Exposition = Callable[[], tuple[bytes, str]]
+type Exposition = Callable[[], tuple[bytes, str]]
 """Function that returns encoded metrics and their content type."""
 
 REQUEST_TIMEOUT = 5

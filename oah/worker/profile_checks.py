@@ -4,7 +4,7 @@ import logging
 import threading
 from collections.abc import Callable, Mapping
 
-ProfileCheck = Callable[[], str | None]
+type ProfileCheck = Callable[[], str | None]
 """Returns the reason why a profile cannot be served, or None if it can."""
 
 PENDING = "the program's version is being checked"

@@ -37,7 +37,7 @@ echo '[oah] holds' > "$file"
 export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0="includeIf.$1.path" GIT_CONFIG_VALUE_0="$file"
 git -c 'safe.directory=*' config --bool oah.holds
 """
-RunInCheckout = Callable[[tuple[str, ...]], bytes]
+type RunInCheckout = Callable[[tuple[str, ...]], bytes]
 """Runs a command in a session's checkout and sandbox, and returns its output. Raises OSError."""
 _URL_RULES = ".gitconfig-oah-urls"
 _GITCONFIG = b"[include]\n\tpath = ~/.gitconfig-oah\n" + _FALLBACK_IDENTITY

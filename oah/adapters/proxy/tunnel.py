@@ -24,7 +24,7 @@ _HALF_CLOSED_SECONDS = 120
 _NOT_SENT = frozenset({b"host", b"connection", b"keep-alive", b"upgrade", b"expect", b"te"})
 _NOT_LISTED = "not in allowed_hosts"
 
-_Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type _Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class _RefusedAddress(OSError):

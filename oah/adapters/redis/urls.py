@@ -14,7 +14,7 @@ from oah.errors import InvalidRequest
 from oah.tls import EXCLUDED_CHECKS
 
 Address = tuple[str, int]
-Topology = Literal["single", "sentinel", "cluster", "sharded"]
+type Topology = Literal["single", "sentinel", "cluster", "sharded"]
 SHARDED = ("cluster", "sharded")
 """Topologies in which a command's keys must share a hash slot. `sharded` has one endpoint in front of its shards."""
 

@@ -26,7 +26,7 @@ WORKSPACE_LIMIT = "workspace_limit"
 LOCAL = "local"
 """Target of a response that a caller made itself at a deadline."""
 
-_Identity = tuple[str, str, str]
+type _Identity = tuple[str, str, str]
 """Correlation id, kind and workspace."""
 
 

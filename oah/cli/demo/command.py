@@ -41,7 +41,7 @@ SHELL_INPUTS = ("pwd; uname -s", _STEPS, "echo $((1 + 2 + 3 + 4 + 5))")
 # These inputs share no interpreter state, because the killed worker may also own a Python session.
 PYTHON_INPUTS = ("print('the answer is', 6 * 7)", "import time; time.sleep(0.5)", "print(sum(range(10**6)))")
 
-MessageSink = Callable[[str], None]
+type MessageSink = Callable[[str], None]
 
 
 def demo_plan(data_dir: Path) -> StackPlan:

@@ -20,7 +20,7 @@ from typing import IO, Protocol
 LAST_LINES = 40
 """Number of output lines kept for reporting a child's exit."""
 
-LineSink = Callable[[str, str], None]
+type LineSink = Callable[[str, str], None]
 """Callback that receives a child's name and one output line. Called from reader threads."""
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 
 from oah.core.parsing.embedded_secrets import find_embedded_secrets
 
-_Span = tuple[int, int]
+type _Span = tuple[int, int]
 
 _LINE = re.compile(rb"\S(?:[^\r\n]*\S)?")
 _NAMED_LINE = re.compile(

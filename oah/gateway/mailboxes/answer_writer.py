@@ -19,9 +19,9 @@ log = logging.getLogger(__name__)
 LINGER_SECONDS = 0.005
 RETRY_SECONDS = 0.5
 
-OnResult = Callable[[bool | OahError], None]
+type OnResult = Callable[[bool | OahError], None]
 """Receives whether an answer has changed anything, after its commit, or else the store's error."""
-_Key = tuple[MailboxId, str]
+type _Key = tuple[MailboxId, str]
 
 
 @dataclass(slots=True)

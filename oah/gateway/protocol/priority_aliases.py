@@ -46,7 +46,7 @@ class AmbiguousMessage:
         return replace(self.literal, address=address, priority=_PRIORITIES[name], tags=tags)
 
 
-PublishedMessage = OutgoingMessage | AmbiguousMessage
+type PublishedMessage = OutgoingMessage | AmbiguousMessage
 
 
 def find_alias(subject: str) -> Alias | None:

@@ -25,14 +25,14 @@ TIME_SLICE = timedelta(seconds=5)
 """Time spent on one job before yielding to other tasks."""
 NO_DELAY = timedelta(0)
 
-ChunkHandler = Callable[[Job, JobFence], bool]
+type ChunkHandler = Callable[[Job, JobFence], bool]
 """Process one chunk, save progress in the same transaction, and return True when the job is finished.
 
 A call should take seconds at most. It raises `LeaseError` (`job_lost`) if the fence rejects the write. See
 `oah/adapters/sql/maintenance/jobs.py`.
 """
 
-ChunkHandlers = Mapping[str, ChunkHandler]
+type ChunkHandlers = Mapping[str, ChunkHandler]
 """Chunk handlers by job kind."""
 
 
@@ -146,7 +146,7 @@ class JobMetrics:
         self.telemetry.remove_gauge("oah_jobs_running")
 
 
-StalledQuery = Callable[[], Sequence[str]]
+type StalledQuery = Callable[[], Sequence[str]]
 """Return the IDs of unfinished rows with no recent activity."""
 
 

@@ -23,7 +23,7 @@ from oah.slack.rules.rendering import escape
 from oah.slack.rules.replies import join_answer, split_answer
 from oah.slack.rules.wording import Ahead
 
-Block = dict[str, Any]
+type Block = dict[str, Any]
 
 KEPT_TAGS = 100
 STOP = "stop"

@@ -31,7 +31,7 @@ from oah.worker.state.waiting_runs import WaitingRuns
 
 log = logging.getLogger(__name__)
 
-StartedCallback = Callable[[Sequence[tuple[SessionId, int]]], None]
+type StartedCallback = Callable[[Sequence[tuple[SessionId, int]]], None]
 
 
 class RunResumer:

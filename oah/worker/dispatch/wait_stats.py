@@ -16,7 +16,7 @@ SLICE_SECONDS = 10.0
 SHORT_WINDOW = timedelta(minutes=1)
 LONG_WINDOW = timedelta(minutes=5)
 
-WaitHistograms = Mapping[str, Mapping[int, int]]
+type WaitHistograms = Mapping[str, Mapping[int, int]]
 """Histogram buckets by run class. See `oah/core/policy/monitoring/quantiles.py`."""
 
 

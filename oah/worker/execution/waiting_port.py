@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
-Outlast = Callable[[Callable[[], Any]], Any]
+type Outlast = Callable[[Callable[[], Any]], Any]
 
 
 def make_waiting[Port](port: Port, outlast: Outlast) -> Port:

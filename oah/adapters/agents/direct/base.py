@@ -31,7 +31,7 @@ CAPABILITIES = {
 }
 """What both programs can do, as the response to ACP's `initialize`."""
 
-OnResponse = Callable[[Json | RpcError], None]
+type OnResponse = Callable[[Json | RpcError], None]
 
 
 class DirectClient(ABC):

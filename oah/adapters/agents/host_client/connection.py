@@ -35,7 +35,7 @@ MAX_STRING = 131072
 READY_SECONDS = 10.0
 SEND_SECONDS = 2.0
 _MAX_REPLY_BYTES = 65536
-ReplyHandler = Callable[[tuple[Any, ...], list[int]], Any]
+type ReplyHandler = Callable[[tuple[Any, ...], list[int]], Any]
 _BOOTSTRAP_CODE = (
     "import sys; sys.path.append(sys.argv[1]); from oah.adapters.agents.host.main import main; main(sys.argv[2:])"
 )

@@ -9,7 +9,7 @@ from oah.adapters.forge.projects.github import GitHubProject
 from oah.adapters.forge.projects.gitlab import GitLabProject
 from oah.ports.forge_projects import Project
 
-ForgeKind = Literal["github", "gitea", "gitlab"]
+type ForgeKind = Literal["github", "gitea", "gitlab"]
 
 
 def open_project(kind: ForgeKind, api: ProjectApi, *, app_id: str | None = None, app_slug: str = "") -> Project:

@@ -36,9 +36,9 @@ from sqlalchemy.types import TypeEngine
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.text import is_storable
 
-CoreStatement = Select[*tuple[Any, ...]] | Insert | Update | Delete
-Values = Mapping[str, Any]
-Rows = Callable[[], list[Any]]
+type CoreStatement = Select[*tuple[Any, ...]] | Insert | Update | Delete
+type Values = Mapping[str, Any]
+type Rows = Callable[[], list[Any]]
 """A function that returns a statement's rows as named tuples. The call sends the statement if it is still queued."""
 
 _NOW = now()

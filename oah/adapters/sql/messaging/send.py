@@ -40,7 +40,7 @@ from oah.errors import InvalidRequest, LimitReached, RequestError
 from oah.ports.store.messaging.mailboxes import NewMessage, SendReceipt
 from oah.ports.store.types import SubmitLimits
 
-MailboxKey = tuple[str, str]
+type MailboxKey = tuple[str, str]
 """A mailbox's workspace ID and address."""
 
 
@@ -93,7 +93,7 @@ class _PendingWrites:
     keys: list[dict[str, Any]] = field(default_factory=list)
 
 
-_SendToAgent = Callable[[NewMessage, _LockedMailbox, datetime], SendReceipt]
+type _SendToAgent = Callable[[NewMessage, _LockedMailbox, datetime], SendReceipt]
 
 
 class MessageSendRepository(Repository):

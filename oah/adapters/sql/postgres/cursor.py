@@ -12,7 +12,7 @@ from oah.adapters.sql.db.database import commit_or_raise
 from oah.adapters.sql.postgres.connections import STALE_AFTER_SECONDS, BoundedConnection
 from oah.adapters.sql.postgres.pipeline import Query
 
-Arguments = Mapping[str, Any] | None
+type Arguments = Mapping[str, Any] | None
 
 
 class BatchCursor(Protocol):

@@ -279,7 +279,7 @@ class InjectionEnded:
     reason: str = ""
 
 
-InjectionAction = Wait | Submit | InjectionEnded
+type InjectionAction = Wait | Submit | InjectionEnded
 
 
 def advance_injection(

@@ -23,7 +23,7 @@ class PathSegment:
     value: str = ""
 
 
-IdPath = tuple[PathSegment, ...]
+type IdPath = tuple[PathSegment, ...]
 
 
 @dataclass(frozen=True, slots=True)

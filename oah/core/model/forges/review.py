@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 Severity = Literal["high", "medium", "low"]
-ReviewOutcome = Literal["completed", "failed", "cancelled"]
+type ReviewOutcome = Literal["completed", "failed", "cancelled"]
 RULES_FILE = "REVIEW.md"
 MAX_RULES_CHARACTERS = 50_000
 REVIEWED_REF = "refs/oah/reviewed"

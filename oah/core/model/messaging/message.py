@@ -9,7 +9,7 @@ from typing import Any, Literal, cast
 from oah.core.model.ids import DeliveryId, MailboxId, MessageId, RunId, SessionId, WorkspaceId
 from oah.errors import InvalidRequest
 
-PriorityLabel = Literal["normal", "urgent", "critical"]
+type PriorityLabel = Literal["normal", "urgent", "critical"]
 
 
 class Priority(IntEnum):

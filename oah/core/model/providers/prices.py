@@ -18,7 +18,7 @@ class TokenPrices:
     cache_write: float | None = None
 
 
-ModelPrices = Mapping[str, TokenPrices | str]
+type ModelPrices = Mapping[str, TokenPrices | str]
 """For each model name, its prices or the name of the listed model that it stands for."""
 
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, Literal
 
-EnvironmentMode = Literal["clean", "automatic", "user"]
+type EnvironmentMode = Literal["clean", "automatic", "user"]
 """Whether an agent gets its user's home and variables (`user`) or not (`clean`).
 
 `automatic` means `user`, unless `CI` is set or the session has a host list or a bound key.

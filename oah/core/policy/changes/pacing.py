@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 _MAX_RESERVED_SECONDS = 120
-RequestKind = Literal["read", "write", "creation"]
+type RequestKind = Literal["read", "write", "creation"]
 """A write is one publication or closing, with its reads. Opening a pull request is also a creation."""
 
 

@@ -39,7 +39,7 @@ class TimeIsUp:
     """The wait has reached the limit that its agent chose."""
 
 
-WaitEnd = News | NothingToAwait | Deadlock | TimeIsUp
+type WaitEnd = News | NothingToAwait | Deadlock | TimeIsUp
 
 
 def parse_limit(seconds: str) -> timedelta:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from oah.core.model.access import actor
 from oah.core.model.providers.usage import Usage, sum_usage
 
-ByAgent = Mapping[str, Usage]
+type ByAgent = Mapping[str, Usage]
 
 
 def add_unattributed(by_actor: Mapping[str, ByAgent], totals: ByAgent) -> Mapping[str, ByAgent]:

@@ -14,7 +14,7 @@ FIRST_BUCKET_SECONDS = 0.001
 LAST_BUCKET = 250
 """Index of the last bucket, which holds all durations over about 235 days."""
 
-Buckets = Mapping[int, int]
+type Buckets = Mapping[int, int]
 """Sample counts by bucket index."""
 
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from itertools import accumulate, pairwise
 from typing import Literal
 
-_Action = Literal["none", "report", "fail"]
+type _Action = Literal["none", "report", "fail"]
 """The effect of a line that ends with a failure."""
 
 _BASH_LINE = re.compile(r"#![ \t]*(?:\S*/env[ \t]+(?:-S[ \t]*)?)?(?:\S*/)?bash(?P<options>[ \t][^\n]*)?(?=\n|$)")

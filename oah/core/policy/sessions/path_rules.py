@@ -20,7 +20,7 @@ _RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)(?:\((.*)
 _SEARCH_TOOLS = ("Glob", "Grep")
 _EXCEPTION = re.compile(r"!(?!\.\.?/|[/~])[^\[\\]*[^\[\\/]")
 """The exceptions whose effect is certain. Any other is ignored, which only withholds more files."""
-_Segments = tuple[str, ...]
+type _Segments = tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)

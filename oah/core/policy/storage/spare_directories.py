@@ -13,7 +13,7 @@ from oah.core.policy.fleet.pressure import Usage
 from oah.core.policy.storage.setup_cache import choose_entry
 from oah.core.policy.storage.snapshots import needs_disk_space
 
-SeedUse = Literal["used", "missing", "outdated", "failed"]
+type SeedUse = Literal["used", "missing", "outdated", "failed"]
 """Whether a new session used a spare's checkout, or else the reason why it did not."""
 
 MAX_SPARES = 4

@@ -113,7 +113,7 @@ class AbandonDelivery:
     gone: bool = False
 
 
-DeliveryDecision = Delivered | RetryDelivery | AbandonDelivery
+type DeliveryDecision = Delivered | RetryDelivery | AbandonDelivery
 
 
 def evaluate_delivery(

@@ -32,13 +32,13 @@ class NullJobQueue:
         """Discard the task."""
 
 
-TaskHandler = Callable[[str], timedelta | None]
+type TaskHandler = Callable[[str], timedelta | None]
 """Idempotent handler that reads, locks and processes one row.
 
 It returns the delay before its next call, or None when the row is done. If it raises, it is retried later.
 """
 
-TaskHandlers = Mapping[str, TaskHandler]
+type TaskHandlers = Mapping[str, TaskHandler]
 
 
 class JobState(StrEnum):
