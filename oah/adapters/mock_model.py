@@ -23,7 +23,7 @@ import re
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Generator
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Literal
@@ -465,7 +465,7 @@ class MockModel:
 
 
 @contextlib.contextmanager
-def mock_model(*, pause_seconds: float = _PAUSE_SECONDS) -> Iterator[MockModel]:
+def mock_model(*, pause_seconds: float = _PAUSE_SECONDS) -> Generator[MockModel]:
     """Run a mock server for the duration of the block."""
     model = MockModel(pause_seconds=pause_seconds)
     try:

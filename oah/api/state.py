@@ -1,7 +1,7 @@
 """State shared between requests, and the dependency that gives routes access to it."""
 
 import threading
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Annotated, cast
@@ -78,7 +78,7 @@ class ApiState:
     @contextmanager
     def watch_events(
         self, session_id: SessionId, after: int, matches: Callable[[Event], bool]
-    ) -> Iterator[Callable[[timedelta], object]]:
+    ) -> Generator[Callable[[timedelta], object]]:
         """Watch a session's events after a number, and yield a function that waits for a matching event."""
         with self.waiters.register(session_id, matches) as waiter:
             self.streams.tailer.tail(session_id, after)

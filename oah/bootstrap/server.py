@@ -4,7 +4,6 @@ The services share the interpreter and its libraries. Each keeps its own connect
 it does in a process of its own.
 """
 
-from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from datetime import timedelta
 
@@ -13,7 +12,6 @@ from oah.bootstrap.api import build_api_service
 from oah.bootstrap.controller import build_controller_service
 from oah.files import descriptors
 from oah.resources.process import ProcessResources, open_adapters, prepare_process
-from oah.runtime.component import Component
 from oah.runtime.gc_tuning import freeze_gc
 from oah.runtime.group import ComponentGroup
 from oah.runtime.process import serve
@@ -31,14 +29,9 @@ def run_server(settings: Settings, *, gateway: bool) -> int:
             return stack.enter_context(closing(open_adapters(settings, env_secrets, process=service)))
 
         components = [
-            *(_build_gateway(resources("gateway")) if gateway else ()),
+            *(build_gateway_service(resources("gateway")) if gateway else ()),
             *build_api_service(resources("api"), api_only=True),
             *build_controller_service(resources("controller"), jobs_on_demand=True),
         ]
         freeze_gc()
         return serve(ComponentGroup(components, clock=SystemClock()), grace=timedelta(seconds=5))
-
-
-def _build_gateway(resources: ProcessResources) -> Sequence[Component]:
-    """Load the gateway only if it is used. A private server has none, and its first prompt waits for every import."""
-    return build_gateway_service(resources)

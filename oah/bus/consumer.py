@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from itertools import groupby
+from itertools import batched, groupby
 from typing import NamedTuple
 
 from oah.bus.brokers.transport import BusTransport
@@ -83,8 +83,8 @@ class Consumer:
         for stream, group in groupby(found, key=lambda entry: entry.stream):
             entries = list(group)
             frames = [(data, entry.position) for entry in entries for data in split_entry(entry.data)]
-            for start in range(0, len(frames), BATCH_SIZE):
-                self._receive(self._subscriptions[stream], frames[start : start + BATCH_SIZE])
+            for batch in batched(frames, BATCH_SIZE):
+                self._receive(self._subscriptions[stream], batch)
                 self._on_received()
             self._transport.acknowledge(entries[-1])
 

@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import os
 import time
-from collections.abc import AsyncGenerator, Awaitable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Generator, Iterator
 from contextlib import contextmanager
 from ssl import SSLContext
 from typing import Any
@@ -43,7 +43,7 @@ class AsyncTransport(Transport):
         return await_(_finish_by(result, deadline)) if inspect.isawaitable(result) else result
 
     @contextmanager
-    def open_websocket(self, url: str, **options: Any) -> Iterator[WebSocket]:
+    def open_websocket(self, url: str, **options: Any) -> Generator[WebSocket]:
         """Connect to a WebSocket."""
         connection = await_(connect(url, **options))
         try:

@@ -11,7 +11,7 @@ from typing import Any, Concatenate, cast
 
 from greenlet import getcurrent, greenlet
 
-_END = object()
+_END = sentinel("_END")
 
 
 def await_[T](pending: Awaitable[T]) -> T:

@@ -7,7 +7,7 @@ a shared `httpx.Client`, one thread can close an idle connection that another ha
 
 import os
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from http.cookiejar import CookieJar
 from typing import Protocol
@@ -34,7 +34,7 @@ class ConnectionPool:
         self._closed = False
 
     @contextmanager
-    def borrow(self) -> Iterator[httpx.Client]:
+    def borrow(self) -> Generator[httpx.Client]:
         """Lend a connection for one request. An exception discards the connection."""
         connection = self._take()
         reusable = False

@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Mapping
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from types import TracebackType
@@ -78,7 +78,7 @@ class OwnRun:
         kind: str = "step",
         timeout: timedelta | float | None = None,
         data: Mapping[str, Any] | None = None,
-    ) -> Iterator[dict[str, Any]]:
+    ) -> Generator[dict[str, Any]]:
         """Record a block as a step. An exception marks the step as failed.
 
         Args:

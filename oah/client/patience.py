@@ -5,7 +5,7 @@ for `OUTAGE_SECONDS`. Event streams follow the same rule everywhere.
 """
 
 import time
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -66,7 +66,7 @@ def get_budget() -> Budget | None:
 
 
 @contextmanager
-def use_budget(budget: Budget | None) -> Iterator[None]:
+def use_budget(budget: Budget | None) -> Generator[None]:
     """Apply a budget to the requests of the current thread or task. With None, each has only its own retries."""
     token = _budget.set(budget)
     try:
@@ -76,7 +76,7 @@ def use_budget(budget: Budget | None) -> Iterator[None]:
 
 
 @contextmanager
-def waiting_for(run_id: str, deadline: float | None = None) -> Iterator[None]:
+def waiting_for(run_id: str, deadline: float | None = None) -> Generator[None]:
     """Let the block's requests outlast an outage, and name the run in each error."""
     try:
         with use_budget(Budget(deadline)):

@@ -4,7 +4,7 @@ The server answers a retry of such a request as a replay, exactly as it answers 
 idempotency key. Only the client can tell the two apart.
 """
 
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ class SentRequests:
     in_doubt: int = 0
 
     @contextmanager
-    def track(self) -> Iterator[None]:
+    def track(self) -> Generator[None]:
         """Count the requests that the current thread or task sends within the block."""
         token = _tracked.set(self)
         try:

@@ -13,7 +13,7 @@ import os
 import random
 import time
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -329,7 +329,7 @@ class Transport:
     @contextmanager
     def stream_lines(
         self, path: str, *, params: Mapping[str, Any], last_event_id: int | str | None, read_timeout: float
-    ) -> Iterator[Iterator[str] | None]:
+    ) -> Generator[Iterator[str] | None]:
         """Open an SSE stream and yield an iterator of its lines, or None for 204.
 
         Failures raise an `OahError` and are not retried, because only the caller knows where to resume.

@@ -45,7 +45,7 @@ class ControllerConfig:
     prune_every: timedelta = timedelta(minutes=1)
     prune_rows: int = 500
     prune_batches: int = 8
-    profiles: Mapping[str, Override] = field(default_factory=dict)
+    profiles: Mapping[str, Override] = frozendict()
     """Recovery overrides from locally known profiles, by profile name."""
 
     @property

@@ -6,7 +6,7 @@ so a crash leaves no stale lock. Lock files are never deleted, because a waiter 
 
 import fcntl
 import os
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Any
@@ -44,7 +44,7 @@ def try_lock_file(path: Path) -> int | None:
 
 
 @contextmanager
-def locked(path: Path) -> Iterator[None]:
+def locked(path: Path) -> Generator[None]:
     """Wait for a file's lock, and hold it until the block ends. A missing file is created."""
     with open(open_lock_file(path), "rb") as file:
         lock(file)
@@ -52,7 +52,7 @@ def locked(path: Path) -> Iterator[None]:
 
 
 @contextmanager
-def locked_directory(path: Path, *, shared: bool = False, wait: bool = True) -> Iterator[None]:
+def locked_directory(path: Path, *, shared: bool = False, wait: bool = True) -> Generator[None]:
     """Hold the lock of an existing directory. Without `wait`, raise BlockingIOError if the lock is taken."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:

@@ -7,7 +7,7 @@ the name is opened relative to its parent, so a concurrent rename cannot lead ou
 import errno
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from fnmatch import fnmatchcase
 from itertools import islice
@@ -157,7 +157,7 @@ def _split(name: str) -> list[str]:
 
 
 @contextmanager
-def open_parent(root: str, name: str, *, create_for: Owner | None = None) -> Iterator[tuple[int, str]]:
+def open_parent(root: str, name: str, *, create_for: Owner | None = None) -> Generator[tuple[int, str]]:
     """Yield a descriptor of the directory that holds an entry, and the entry's name in that directory.
 
     If `create_for` is set, missing directories are created with that owner.

@@ -2,7 +2,7 @@
 
 import hashlib
 import os
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -11,7 +11,7 @@ _MAX_TMPDIR_BYTES = 50
 
 
 @contextmanager
-def short_path(directory: Path) -> Iterator[str]:
+def short_path(directory: Path) -> Generator[str]:
     """Yield a name for the directory that fits a socket address. Raises OSError."""
     descriptor = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

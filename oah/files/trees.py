@@ -11,7 +11,7 @@ import errno
 import os
 import stat
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -140,7 +140,7 @@ def move(source: Path, target: Path) -> None:
 
 
 @contextmanager
-def open_for_update(path: Path) -> Iterator[int]:
+def open_for_update(path: Path) -> Generator[int]:
     """Yield a descriptor that can read and write an existing regular file."""
     with _unlocked(path, stat.S_IRUSR | stat.S_IWUSR) as handle:
         if not stat.S_ISREG(os.fstat(handle).st_mode):
@@ -167,13 +167,13 @@ def relink(path: Path, target: bytes) -> None:
 
 
 @contextmanager
-def _unlock_parent(path: Path) -> Iterator[None]:
+def _unlock_parent(path: Path) -> Generator[None]:
     with _unlocked(f"{path.parent}/.", stat.S_IWUSR):  # The dot leads through a link to a session's directory.
         yield
 
 
 @contextmanager
-def _unlocked(path: AnyPath, rights: int, dir_fd: int | None = None) -> Iterator[int]:
+def _unlocked(path: AnyPath, rights: int, dir_fd: int | None = None) -> Generator[int]:
     """Yield a handle of an entry, whose owner has `rights` during the block. Another user's entry stays as it is.
 
     The mode is changed through the handle, so the entry may be renamed meanwhile, and a link cannot redirect it.

@@ -45,10 +45,6 @@ class LiveTerminal(Protocol):
 
     def state(self) -> ViewState: ...
 
-    @property
-    def end_offset(self) -> int:
-        """Offset of the next output byte."""
-
     def read(self, offset: int, limit: int) -> bytes | None:
         """Read output from `offset`. Return b'' if there is none yet, or None if it has left the buffer."""
 

@@ -120,9 +120,6 @@ class Terminal(Protocol):
     def is_canonical(self) -> bool:
         """Return whether the terminal is in canonical (line-buffered) mode."""
 
-    def is_echo_enabled(self) -> bool:
-        """Return whether the kernel echoes input."""
-
     def close(self) -> None:
         """Close the file descriptor. This stops no process, so kill the tree first. Idempotent."""
 

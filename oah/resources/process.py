@@ -29,7 +29,6 @@ from oah.core.policy.recovery import lost_runs
 from oah.errors import InvalidRequest, OahError
 from oah.ports.blobs import Blobs
 from oah.ports.broker.protocol import Broker, BrokerOptions
-from oah.ports.clock import Ids
 from oah.ports.store.store import Store
 from oah.ports.store.types import SubmitLimits
 from oah.ports.telemetry import NullTelemetry, Telemetry
@@ -166,11 +165,6 @@ def load_slot_weights(directory: Path) -> Callable[[str], int]:
     catalogue = load_profiles(directory)
     weights = {name: profile.slot_weight for name, profile in catalogue.items() if profile.slot_weight != 1}
     return lambda profile: weights.get(profile, 1)
-
-
-def system_ids() -> Ids:
-    """Create the system ID generator."""
-    return SystemIds()
 
 
 def open_database(settings: Settings) -> Store:

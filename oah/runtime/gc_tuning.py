@@ -6,7 +6,7 @@ so collection is disabled during startup and those objects are then frozen.
 
 import atexit
 import gc
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 
 YOUNG_OBJECTS = 5_000
@@ -14,7 +14,7 @@ YOUNG_OBJECTS = 5_000
 
 
 @contextmanager
-def pause_gc() -> Iterator[None]:
+def pause_gc() -> Generator[None]:
     """Disable garbage collection until the block exits or `freeze_gc` is called."""
     gc.disable()
     try:

@@ -13,7 +13,7 @@ import contextlib
 import itertools
 import logging
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from datetime import timedelta
 
 from oah.errors import Unavailable
@@ -78,7 +78,7 @@ class Leadership(Loop):
         return self._held and self._boottime() < self._valid_until
 
     @contextlib.contextmanager
-    def track_pass(self) -> Iterator[None]:
+    def track_pass(self) -> Generator[None]:
         """Track one pass of leader work so that a hang can be detected."""
         pass_id = next(self._pass_ids)
         with self._lock:

@@ -2,7 +2,7 @@
 
 import json
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -14,7 +14,7 @@ _FILENAME = "up.json"
 
 
 @contextmanager
-def publish_settings(data_dir: Path, settings: Mapping[str, Any]) -> Iterator[None]:
+def publish_settings(data_dir: Path, settings: Mapping[str, Any]) -> Generator[None]:
     """Publish settings, which must not contain credentials, until the block or the process ends."""
     with (data_dir / _FILENAME).open("w", encoding="utf-8") as file:
         json.dump(settings, file)

@@ -9,7 +9,7 @@ import math
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
@@ -114,7 +114,7 @@ class Edits:
         return messages
 
     @contextmanager
-    def answering(self, thread: Thread, question: Message, note: str) -> Iterator[None]:
+    def answering(self, thread: Thread, question: Message, note: str) -> Generator[None]:
         """Replace a question's buttons with a note if the block answers it."""
         tag = question.tags[-1]
         with self._lock:

@@ -3,7 +3,7 @@
 import contextlib
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator
 from pathlib import Path
 
 
@@ -58,7 +58,7 @@ def descriptors(pid: int) -> int:
 
 
 @contextlib.contextmanager
-def stopped(*pids: int) -> Iterator[None]:
+def stopped(*pids: int) -> Generator[None]:
     """Suspend the processes with SIGSTOP for the duration of the block, then resume those that still exist."""
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)

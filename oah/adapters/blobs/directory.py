@@ -8,7 +8,7 @@ to the directory gets access too. Other users, such as agents, get none.
 import contextlib
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from pathlib import Path
 
 from oah.errors import Unavailable
@@ -146,7 +146,7 @@ def _share(target: Path | int, root: os.stat_result, group_mode: int) -> None:
 
 
 @contextlib.contextmanager
-def _translate_errors(key: str) -> Iterator[None]:
+def _translate_errors(key: str) -> Generator[None]:
     try:
         yield
     except OSError as error:

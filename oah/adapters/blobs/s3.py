@@ -15,7 +15,7 @@ import posixpath
 import secrets
 import socket
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cached_property
@@ -285,7 +285,7 @@ class S3Blobs:
         return self._translated(key)
 
     @contextlib.contextmanager
-    def _translated(self, key: str) -> Iterator[None]:
+    def _translated(self, key: str) -> Generator[None]:
         try:
             yield
         except (BotoCoreError, ClientError, OSError, ValueError) as error:

@@ -17,7 +17,7 @@ import weakref
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 import redis
 from redis.connection import UnixDomainSocketConnection
@@ -44,6 +44,7 @@ class PrivateConnection(UnixDomainSocketConnection):
         self._revive = revive
         _connections.add(self)
 
+    @override
     def _connect(self) -> Any:
         base: Any = super()
         try:

@@ -6,7 +6,7 @@ import os
 import ssl
 import threading
 import weakref
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Mapping
 from http.cookiejar import CookieJar, DefaultCookiePolicy
 from typing import Any
 from urllib.parse import urlsplit
@@ -37,7 +37,7 @@ class Connections:
         url: str,
         body: dict[str, Any] | None = None,
         headers: Mapping[str, str] = {},
-    ) -> Iterator[httpx.Response]:
+    ) -> Generator[httpx.Response]:
         """Send a request, and yield its response before the body is read. Raises AgentError."""
         authorization = {} if token is None else {"Authorization": f"Bearer {token}"}
         content = None if body is None else json.dumps(body).encode()

@@ -6,7 +6,7 @@ import os
 import re
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Generator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -33,7 +33,7 @@ class RepositoryCache:
     history: StoredHistory | None = None
 
     @contextlib.contextmanager
-    def locked(self) -> Iterator[None]:
+    def locked(self) -> Generator[None]:
         """Hold the cache's file lock, which excludes the other threads and workers on this host."""
         with self.path.with_suffix(".lock").open("w") as lock:
             while not locks.try_lock(lock):

@@ -4,7 +4,7 @@ The agent can replace any of them, so no link is followed, and a reader must val
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
@@ -50,7 +50,7 @@ class Notes:
 
 
 @contextmanager
-def _translate_errors(name: str) -> Iterator[None]:
+def _translate_errors(name: str) -> Generator[None]:
     try:
         yield
     except OSError as error:

@@ -2,7 +2,7 @@
 
 import mmap
 import secrets
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import IO
@@ -54,7 +54,7 @@ class Sections:
         self.code = f"{{ {steps}; }} 3>&1"
 
     @contextmanager
-    def read(self, file: IO[bytes]) -> Iterator[list[Section]]:
+    def read(self, file: IO[bytes]) -> Generator[list[Section]]:
         """Yield each command's output. Raises OahError if the script has not ended."""
         try:
             data = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)

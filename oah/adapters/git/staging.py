@@ -2,7 +2,7 @@
 
 import os
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -28,7 +28,7 @@ class Staging(GitBaseline):
 
     @classmethod
     @contextmanager
-    def open(cls, config: GitChanges, session: Session, run: Run, place: PreparedHome, top: Path) -> Iterator[Staging]:
+    def open(cls, config: GitChanges, session: Session, run: Run, place: PreparedHome, top: Path) -> Generator[Staging]:
         """Yield a staging whose commands use the repository's own index and objects until they are isolated."""
         staging = cls(config, session, run, place, top)
         try:

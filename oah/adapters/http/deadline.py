@@ -7,7 +7,7 @@ indefinitely. The classes work with both `httpcore` and `httpcore2`, which the c
 import socket
 import ssl
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
 from types import ModuleType
 from typing import Any
@@ -22,7 +22,7 @@ class Deadline:
         self._local = threading.local()
 
     @contextmanager
-    def start(self) -> Iterator[None]:
+    def start(self) -> Generator[None]:
         """Apply the deadline to this thread for the duration of the block."""
         self._local.end = self._monotonic() + self._seconds
         try:

@@ -5,7 +5,7 @@ Sign-ins are rare, so each one reads the provider's metadata and keys again. A r
 
 import logging
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -82,7 +82,7 @@ class OidcProvider:
         return " ".join(dict.fromkeys(["openid", *scopes]))
 
     @contextmanager
-    def _connect(self) -> Iterator[_Client]:
+    def _connect(self) -> Generator[_Client]:
         """Yield a client with the provider's metadata, and translate its errors."""
         if not self._calls.acquire(blocking=False):
             raise Unavailable("too many sign-ins are waiting for the identity provider", hint="try again")

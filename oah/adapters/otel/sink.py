@@ -4,6 +4,7 @@ import logging
 import ssl
 from collections.abc import Sequence
 from datetime import datetime
+from itertools import batched
 from typing import Any, override
 
 import requests
@@ -60,8 +61,8 @@ class OtlpSink:
 
     def send(self, spans: Sequence[Span]) -> None:
         """Deliver the spans. Raises `Unavailable`, after the library has logged the reason."""
-        for start in range(0, len(spans), SPANS_PER_REQUEST):
-            batch = [self._convert(span) for span in spans[start : start + SPANS_PER_REQUEST]]
+        for page in batched(spans, SPANS_PER_REQUEST):
+            batch = [self._convert(span) for span in page]
             self._status = _NO_RESPONSE
             if self._exporter.export(batch) is not SpanExportResult.SUCCESS:
                 if self._status in _RETRIED_STATUSES:

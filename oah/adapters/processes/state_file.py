@@ -9,7 +9,7 @@ import contextlib
 import json
 import os
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -136,14 +136,14 @@ class PoolStateFile:
         write_atomic(self.directory / name, json.dumps(document))
 
     @contextlib.contextmanager
-    def _write_lock(self) -> Iterator[None]:
+    def _write_lock(self) -> Generator[None]:
         with self._try_lock("roster.lock", tries=100) as locked:
             if not locked:
                 raise Unavailable(f"the supervisor state of pool '{self.pool}' is locked", code="roster_locked")
             yield
 
     @contextlib.contextmanager
-    def _try_lock(self, name: str, *, shared: bool = False, tries: int = 1) -> Iterator[bool]:
+    def _try_lock(self, name: str, *, shared: bool = False, tries: int = 1) -> Generator[bool]:
         try:
             descriptor = locks.open_lock_file(self.directory / name)
         except OSError:

@@ -14,7 +14,7 @@ import socket
 import ssl
 import threading
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
@@ -164,7 +164,7 @@ class ProxyServer:
         return self._requests.total() + self._open_tunnels.total()
 
     @asynccontextmanager
-    async def _admit_tunnel(self, agent: AgentConnection, session_id: str) -> AsyncIterator[None]:
+    async def _admit_tunnel(self, agent: AgentConnection, session_id: str) -> AsyncGenerator[None]:
         """Count a tunnel against the session's and the proxy's limits for the duration of the block.
 
         At a limit, this waits, because package managers open many connections at once. Half of the proxy's capacity is

@@ -4,7 +4,7 @@ import asyncio
 import base64
 import socket
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
@@ -83,7 +83,7 @@ class Tunnels:
         return proxy
 
     @asynccontextmanager
-    async def _connect(self, host: str, port: int, proxy: SplitResult | None) -> AsyncIterator[_Streams]:
+    async def _connect(self, host: str, port: int, proxy: SplitResult | None) -> AsyncGenerator[_Streams]:
         async with asyncio.timeout(_CONNECT_SECONDS):
             if proxy is None:
                 reader, writer = await _connect_directly("127.0.0.1" if host == LOCALHOST else host, port)

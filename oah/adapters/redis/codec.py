@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
+from itertools import batched
 
 from oah.core.model.dispatch.group import Group, GroupKind
 from oah.core.model.ids import WorkerId
@@ -34,8 +35,7 @@ def maybe_from_ms(text: str) -> timedelta | None:
 
 def chunks[T](items: Sequence[T]) -> Iterator[Sequence[T]]:
     """Yield slices of at most `CHUNK_SIZE` items."""
-    for start in range(0, len(items), CHUNK_SIZE):
-        yield items[start : start + CHUNK_SIZE]
+    return batched(items, CHUNK_SIZE)
 
 
 def split_rows(words: Sequence[str], width: int) -> Iterator[tuple[str, ...]]:

@@ -10,7 +10,7 @@ import ssl
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, override
 
 import redis
 from redis.backoff import NoBackoff
@@ -95,6 +95,7 @@ class _PrimaryConnection(redis.Connection):
 
 
 class _TlsPrimaryConnection(_PrimaryConnection, redis.SSLConnection):
+    @override
     def _connect(self) -> Any:
         *earlier, last = self._tracker.certificate_names(self.host)
         for name in earlier:
@@ -112,6 +113,7 @@ class _TlsPrimaryConnection(_PrimaryConnection, redis.SSLConnection):
         self._tracker.verified_name = name
         return connected
 
+    @override
     def _wrap_socket_with_ssl(self, sock: Any) -> Any:
         """Verify the chosen name. redis-py has no option for that, and always uses `host`."""
         base: Any = super()

@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, fields
 from datetime import UTC, datetime, timedelta
+from itertools import batched
 from typing import Any
 
 from oah.adapters.redis import keys
@@ -62,8 +63,8 @@ class RedisRegistry:
         # Redis leaves out most other reports, which lack this value.
         value = matching.host or matching.state or matching.pool
         found: list[WorkerReport] = []
-        for start in range(0, len(ids), _REPORTS_PER_CALL):
-            reports = self._read_reports(ids[start : start + _REPORTS_PER_CALL], json.dumps(value) if value else None)
+        for batch in batched(ids, _REPORTS_PER_CALL):
+            reports = self._read_reports(batch, json.dumps(value) if value else None)
             found += filter(matching.matches, reports)
             if limit is not None and len(found) >= limit:
                 break

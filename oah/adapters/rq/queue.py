@@ -2,7 +2,7 @@
 
 import re
 from datetime import UTC, datetime, timedelta
-from typing import Any, ClassVar
+from typing import Any, ClassVar, override
 
 from redis.exceptions import RedisError
 from rq import Queue, Retry
@@ -35,6 +35,7 @@ class TaskJob(Job):
     follow_up: ClassVar[tuple[str, str, timedelta] | None] = None
     """The (task, subject, delay) to enqueue if the last handler asked to run again."""
 
+    @override
     def _execute(self) -> Any:
         task, subject = (str(word) for word in self.args)
         TaskJob.follow_up = None

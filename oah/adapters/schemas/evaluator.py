@@ -11,7 +11,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -82,7 +82,7 @@ class SchemaEvaluator:
         return findings
 
     @contextmanager
-    def _take_turn(self, workspace_id: WorkspaceId) -> Iterator[None]:
+    def _take_turn(self, workspace_id: WorkspaceId) -> Generator[None]:
         with self._lock:
             queue = self._queues.setdefault(workspace_id, _Queue())
         if not queue.places.acquire(timeout=max(queue.since + BURST_SECONDS - time.monotonic(), 0)):

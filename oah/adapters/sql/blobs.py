@@ -2,7 +2,7 @@
 
 import contextlib
 import secrets
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 
 from sqlalchemy import Connection, delete, func, insert, select
 
@@ -125,7 +125,7 @@ def _insert(connection: Connection, key: str, version: int, offset: int, data: b
 
 
 @contextlib.contextmanager
-def _translated(key: str) -> Iterator[None]:
+def _translated(key: str) -> Generator[None]:
     try:
         yield
     except RequestError:

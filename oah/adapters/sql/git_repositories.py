@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict
+from itertools import batched
 from typing import Any
 
 from sqlalchemy import Connection, Row, delete, select, update
@@ -62,8 +63,7 @@ class GitDefinitionRepository(Repository):
         with self._database.read() as connection:
             ids = connection.execute(query).scalars().all()
         stored = select(repositories.c.fields).filter_by(workspace_id=workspace_id, name=name)
-        for start in range(0, len(ids), _SESSIONS_PER_TRANSACTION):
-            batch = ids[start : start + _SESSIONS_PER_TRANSACTION]
+        for batch in batched(ids, _SESSIONS_PER_TRANSACTION):
             with self._transaction(batch) as transaction:
                 connection = transaction.connection
                 if (fields := connection.execute(stored).scalar()) is None:

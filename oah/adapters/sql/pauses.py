@@ -1,6 +1,6 @@
 """Store pauses and concurrency caps. Both tables are small and are read in full."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
@@ -94,7 +94,7 @@ class PauseRepository(Repository):
         return self._drop(caps, group, by, "cap_dropped")
 
     @contextmanager
-    def _exclusive_write(self) -> Iterator[Connection]:
+    def _exclusive_write(self) -> Generator[Connection]:
         """Serialize the writers of both tables, which read before they insert. Readers are not blocked."""
         with self._database.write() as connection:
             if self._database.dialect == "postgresql":

@@ -1,7 +1,7 @@
 """Connect an API process to workers' private endpoints, with one connection per terminal and one per writer."""
 
 import json
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -52,13 +52,13 @@ class WebSocketWorkerClient:
     """WebSocket implementation of the worker client port in `oah.ports.attach`."""
 
     @asynccontextmanager
-    async def open_output(self, place: TerminalLocation) -> AsyncIterator[WorkerConnection]:
+    async def open_output(self, place: TerminalLocation) -> AsyncGenerator[WorkerConnection]:
         """Open a connection that streams the session's terminal output."""
         async with self._open(place, "terminal", {}) as connection:
             yield connection
 
     @asynccontextmanager
-    async def open_input(self, place: TerminalLocation, *, by: str, takeover: bool) -> AsyncIterator[WorkerConnection]:
+    async def open_input(self, place: TerminalLocation, *, by: str, takeover: bool) -> AsyncGenerator[WorkerConnection]:
         """Open a connection for typing into the session's terminal."""
         query = {"by": by, **({"takeover": "1"} if takeover else {})}
         async with self._open(place, "keyboard", query) as connection:
@@ -75,7 +75,7 @@ class WebSocketWorkerClient:
     @asynccontextmanager
     async def _open(
         self, place: TerminalLocation, endpoint: str, query: Mapping[str, str]
-    ) -> AsyncIterator[WebSocketClientConnection]:
+    ) -> AsyncGenerator[WebSocketClientConnection]:
         path = f"/sessions/{quote(place.session_id, safe='')}/{endpoint}"
         url = f"ws://{place.address}{path}" + (f"?{urlencode(query)}" if query else "")
         try:

@@ -5,7 +5,7 @@ disconnects or the session closes.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
@@ -322,7 +322,7 @@ class TerminalViewer:
             await asyncio.sleep(0.5)
 
     @asynccontextmanager
-    async def _open_write_connection(self, *, takeover: bool) -> AsyncIterator[WorkerConnection]:
+    async def _open_write_connection(self, *, takeover: bool) -> AsyncGenerator[WorkerConnection]:
         context = self._context
         endpoint = await run_in_threadpool(
             locate_terminal, context.store.owners, context.broker, self._fanout.session_id

@@ -1,7 +1,7 @@
 """Routes for single sign-on. Their callers have no key yet."""
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Annotated
 
@@ -79,7 +79,7 @@ def finish_sign_in(body: FinishBody, state: ApiStateDep) -> Response:
 
 
 @contextmanager
-def _use_sign_on(state: ApiState) -> Iterator[SingleSignOn]:
+def _use_sign_on(state: ApiState) -> Generator[SingleSignOn]:
     """Yield the service, and report its failures to the operator."""
     if state.context.sign_on is None:
         raise NotFound("single sign-on is not configured", hint="use an API key")

@@ -5,7 +5,7 @@ much as remains free, which always leaves room for the next sender. Only the eve
 """
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -45,7 +45,7 @@ class BodyBuffers:
         """An ordered set, with the oldest first."""
 
     @contextmanager
-    def open(self, sender: str) -> Iterator[BodyBuffer]:
+    def open(self, sender: str) -> Generator[BodyBuffer]:
         """Provide an empty buffer, and release its charge afterwards."""
         buffer = BodyBuffer(sender, self._clock.monotonic())
         self._arriving[buffer] = None

@@ -1,7 +1,7 @@
 """Let request threads wait for a session event from the tailer without polling."""
 
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 
@@ -34,7 +34,7 @@ class EventWaiters:
         self._waiters: set[EventWaiter] = set()
 
     @contextmanager
-    def register(self, session_id: SessionId, wanted: Callable[[Event], bool]) -> Iterator[EventWaiter]:
+    def register(self, session_id: SessionId, wanted: Callable[[Event], bool]) -> Generator[EventWaiter]:
         """Register a waiter for the duration of the block."""
         waiter = EventWaiter(session_id, wanted)
         with self._lock:

@@ -6,7 +6,7 @@ overflow, it catches up from SQL again. Everything except SQL reads runs in the 
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 
@@ -143,7 +143,7 @@ class EventStreams:
         self._context.telemetry.gauge("oah_streams_open", sum(len(buffers) for buffers in self._buffers.values()))
 
     @contextmanager
-    def reserve_stream(self, by: str | None) -> Iterator[None]:
+    def reserve_stream(self, by: str | None) -> Generator[None]:
         """Count a stream against the limit of a run key for the duration of the block.
 
         A run key is the API key that an agent receives for one attempt. Pass None for other callers, which have no

@@ -5,7 +5,7 @@ no threads. A signal carries no data: the reader must query the store.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 
 from oah.core.model.ids import MailboxId
@@ -102,7 +102,7 @@ class MailboxNotifier:
     @contextmanager
     def register_reader(
         self, mailbox_id: MailboxId, by: str, *, limit: int
-    ) -> Iterator[tuple[WatchedMailbox, ReaderSignal]]:
+    ) -> Generator[tuple[WatchedMailbox, ReaderSignal]]:
         """Register a reader for the duration of the block. Raises the same errors as `check_capacity`."""
         self.check_capacity(by, limit=limit)
         self._readers[by] = self._readers.get(by, 0) + 1

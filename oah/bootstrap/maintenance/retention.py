@@ -1,6 +1,6 @@
 """Assemble the retention service for the leader and for manual pruning."""
 
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta
 
@@ -22,7 +22,7 @@ _ERASE_EVERY = timedelta(seconds=5)
 
 
 @contextmanager
-def open_pruner(settings: Settings) -> Iterator[RetentionPruner]:
+def open_pruner(settings: Settings) -> Generator[RetentionPruner]:
     """Yield a pruner that runs complete scans with the deployment's retention settings.
 
     With `memory://`, live workers cannot be identified, so worker rows are kept.

@@ -3,7 +3,7 @@
 import logging
 import os
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -107,13 +107,13 @@ class ApplicationDatabase(BusDatabase):
             return transaction.connection(bind_arguments={"bind": self._bind})
 
     @contextmanager
-    def read(self) -> Iterator[Connection]:
+    def read(self) -> Generator[Connection]:
         """Open a read-only transaction."""
         with _translate_errors(), self._engine.connect() as connection:
             yield connection
 
     @contextmanager
-    def write(self) -> Iterator[Connection]:
+    def write(self) -> Generator[Connection]:
         """Open a write transaction."""
         with _translate_errors(), self._engine.begin() as connection:
             if not self.is_postgres:
@@ -156,7 +156,7 @@ def _open_synchronous(engine: Engine) -> Engine:
 
 
 @contextmanager
-def _translate_errors() -> Iterator[None]:
+def _translate_errors() -> Generator[None]:
     try:
         yield
     except (exc.DBAPIError, exc.TimeoutError) as error:

@@ -4,7 +4,7 @@ import secrets
 import time
 import zlib
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import cache
 from typing import Any
@@ -48,13 +48,13 @@ class BusDatabase(ABC):
         """Report that DLQ messages are being sent again."""
 
     @contextmanager
-    def snapshot(self) -> Iterator[tuple[Connection, int]]:
+    def snapshot(self) -> Generator[tuple[Connection, int]]:
         """Open a read-only transaction, and yield it with the database's time."""
         with self.read() as connection:
             yield connection, self._begin(connection, _POSTGRES_BEGIN)
 
     @contextmanager
-    def locked(self, *names: str) -> Iterator[tuple[Connection, int]]:
+    def locked(self, *names: str) -> Generator[tuple[Connection, int]]:
         """Open a write transaction that excludes others with any of the names. Yield it with the database's time."""
         keys = [zlib.crc32(f"{self.tables.outbox.name}/{name}".encode()) for name in sorted(names)]
         with self.write() as connection:

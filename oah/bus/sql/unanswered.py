@@ -1,6 +1,7 @@
 """Find the messages in a caller's outbox that still await a response."""
 
 from collections.abc import Callable, Collection, Sequence
+from itertools import batched
 from typing import Any, NamedTuple
 
 from sqlalchemy import func, select, update
@@ -104,8 +105,8 @@ class UnansweredMessages:
         """Update rows in batches, taking the write lock only if there are any."""
         with self._database.snapshot() as (connection, _):
             rows = connection.scalars(select(self._c.seq).where(*conditions)).all()
-        for start in range(0, len(rows), BATCH_SIZE):
-            chosen = self._database.among(self._c.seq, rows[start : start + BATCH_SIZE])
+        for batch in batched(rows, BATCH_SIZE):
+            chosen = self._database.among(self._c.seq, batch)
             unleased = func.coalesce(self._c.due_at, AWAITING_RESPONSE) == AWAITING_RESPONSE
             with self._database.locked(self._owner) as (connection, _):
                 connection.execute(update(self._table).where(chosen, unleased).values(**values))

@@ -110,8 +110,6 @@ def format_summary(state: DemoState, *, elapsed: float) -> Iterator[str]:
 
 def _wait_seconds(run: Any) -> float:
     """Return the seconds between a run's creation and its latest start."""
-    return max(0.0, (_parse_timestamp(run["started_at"]) - _parse_timestamp(run["created_at"])).total_seconds())
-
-
-def _parse_timestamp(text: str) -> datetime:
-    return datetime.fromisoformat(text)
+    return max(
+        0.0, (datetime.fromisoformat(run["started_at"]) - datetime.fromisoformat(run["created_at"])).total_seconds()
+    )

@@ -1,7 +1,7 @@
 """Tell the user on stderr what a waiting command is waiting for."""
 
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -22,7 +22,7 @@ _MAX_POLL_SECONDS = 5.0
 @contextmanager
 def report_waiting(
     client: Client, run_id: str, *, queued_only: bool = False, ends_with_command: bool = False
-) -> Iterator[None]:
+) -> Generator[None]:
     """Print the run's ID and each change of its wait reason while the block waits for the run.
 
     Wait reasons are computed on request and produce no events, so a thread polls for them. Nothing is printed inside a
@@ -89,7 +89,7 @@ def describe_state(run: documents.Run) -> str:
 
 
 @contextmanager
-def progress_bar(title: str) -> Iterator[Callable[..., None]]:
+def progress_bar(title: str) -> Generator[Callable[..., None]]:
     """Yield a callback that takes the completed and total counts, and optionally a new title.
 
     The bar is shown only if stderr is a terminal.

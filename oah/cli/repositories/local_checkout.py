@@ -4,7 +4,7 @@ import os
 import shlex
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,14 +16,14 @@ lazy from oah.adapters.git.trees import Shell
 
 
 @contextmanager
-def open_checkout(directory: Path) -> Iterator[ApplyTarget]:
+def open_checkout(directory: Path) -> Generator[ApplyTarget]:
     """Yield the working tree around `directory`, for merging sessions' changes. Raises InvalidRequest or Conflict."""
     with open_shell(directory) as shell:
         yield ApplyTarget(shell)
 
 
 @contextmanager
-def open_shell(directory: Path) -> Iterator[Shell]:
+def open_shell(directory: Path) -> Generator[Shell]:
     """Yield a shell for the working tree around `directory`. Raises InvalidRequest or Conflict."""
     located = run_git(directory, "rev-parse", "--show-toplevel")
     if located.returncode:

@@ -1,7 +1,7 @@
 """Allow only one `oah up` per data directory, since two would keep restarting the same workers."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -12,7 +12,7 @@ LOCK_FILENAME = "up.lock"
 
 
 @contextmanager
-def instance_lock(data_dir: Path) -> Iterator[int]:
+def instance_lock(data_dir: Path) -> Generator[int]:
     """Lock the data directory until the block or the process ends, and yield the descriptor of the lock.
 
     Raises `Conflict` (`already_up`).

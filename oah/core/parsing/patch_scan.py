@@ -3,6 +3,7 @@
 import base64
 import re
 import zlib
+from itertools import batched
 
 from oah.core.parsing.secret_mask import SecretMask
 
@@ -22,8 +23,8 @@ def _search_hunk(lines: list[bytes], mask: SecretMask) -> bool:
     Each line has a length letter and base85 data. Only the last line is padded, which zlib ignores.
     """
     decompressor, window = zlib.decompressobj(), b""
-    for start in range(0, len(lines), _LINES_PER_CHUNK):
-        encoded = b"".join(line[1:] for line in lines[start : start + _LINES_PER_CHUNK])
+    for batch in batched(lines, _LINES_PER_CHUNK):
+        encoded = b"".join(line[1:] for line in batch)
         try:
             window = window[-mask.context_bytes :] + decompressor.decompress(base64.b85decode(encoded))
         except ValueError, zlib.error:

@@ -42,7 +42,7 @@ class PoolView:
     """Ready sessions blocked by a cap or a pause. Excluded from the signals."""
     unserved: int = 0
     """Ready sessions whose profile no worker serves. Excluded, because identical workers would not help."""
-    bound: Mapping[str, int] = field(default_factory=dict)
+    bound: Mapping[str, int] = frozendict()
     """Slots needed by host-bound sessions beyond the host's free capacity, by host."""
     doubts: tuple[str, ...] = ()
     """Reasons why the signals are unreliable."""

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any
 
@@ -156,9 +156,9 @@ class QueueDiagnosis:
     """Ready session counts for lanes whose workers are all absent, cordoned or draining."""
     leader: bool
     broker_unavailable: bool
-    withdrawn: Mapping[Lane, Mapping[str, int]] = field(default_factory=dict)
+    withdrawn: Mapping[Lane, Mapping[str, int]] = frozendict()
     """For each unserved lane, the number of workers that withdrew its profile, by reason."""
-    details: Mapping[RunId, WaitDetails] = field(default_factory=dict)
+    details: Mapping[RunId, WaitDetails] = frozendict()
     """The facts behind `reasons`."""
     claimable_lanes: frozenset[Lane] = frozenset()
     """Lanes with a ready session that no cap or pause blocks."""

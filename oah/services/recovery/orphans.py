@@ -8,6 +8,7 @@ decided.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from itertools import batched
 
 from oah.core.model.dispatch.epoch import EpochState
 from oah.core.model.ids import ClaimToken, EpochId, SessionId
@@ -52,10 +53,10 @@ class OwnerChecker:
     ) -> OwnerCheckResult:
         """Check the rows in batches. May raise `Unavailable` or `EpochMismatch` before or between commits."""
         total = OwnerCheckResult()
-        for start in range(0, len(rows), BATCH_SIZE):
+        for batch in batched(rows, BATCH_SIZE):
             if not should_continue():
                 break
-            total += self._check(epoch, rows[start : start + BATCH_SIZE])
+            total += self._check(epoch, batch)
         return total
 
     def _check(self, epoch: EpochId, rows: Sequence[OwnerRow]) -> OwnerCheckResult:

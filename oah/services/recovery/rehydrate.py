@@ -8,6 +8,7 @@ and no data is wiped. Every step is idempotent, so the next leader can finish an
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from itertools import batched
 
 from oah.core.model.ids import EpochId, RunId, SessionId
 from oah.ports.broker.protocol import EnqueueRequest
@@ -102,10 +103,9 @@ class Rehydrator:
     def _fill(self, epoch: EpochId, sessions: Sequence[QueuedSession], should_continue: Callable[[], bool]) -> int:
         now = self.store.now()
         count = 0
-        for begin in range(0, len(sessions), self.page):
+        for part in batched(sessions, self.page):
             if not should_continue():
                 break
-            part = sessions[begin : begin + self.page]
             scores = {each.session_id: now - each.oldest_age.total_seconds() - RESTORED_SCORE_OFFSET for each in part}
             self.places.put_and_mark_enqueued(epoch, part, scores)
             count += len(part)

@@ -3,7 +3,7 @@
 import contextlib
 import json
 import shlex
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -240,7 +240,7 @@ class SessionEnvironment:
 
 
 @contextlib.contextmanager
-def _as_run_error() -> Iterator[None]:
+def _as_run_error() -> Generator[None]:
     try:
         yield
     except InvalidRequest as error:

@@ -4,7 +4,7 @@ import math
 import threading
 from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import timedelta
 
 from oah.core.model.dispatch.lane import Lane
@@ -34,8 +34,8 @@ class _Sample:
 
     headroom: int
     free: int
-    loads: Mapping[str, SessionLoad] = field(default_factory=dict)
-    expected: Mapping[str, int] = field(default_factory=dict)
+    loads: Mapping[str, SessionLoad] = frozendict()
+    expected: Mapping[str, int] = frozendict()
 
 
 class MemoryForecast:

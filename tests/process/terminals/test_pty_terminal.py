@@ -1,6 +1,7 @@
 """Test terminal buffering, write deadlines, line discipline and pattern matching."""
 
 import os
+import termios
 from collections.abc import Iterator
 from datetime import timedelta
 
@@ -66,7 +67,7 @@ def test_overlong_canonical_line_raises(host: PtyHostClient) -> None:
     read_until(process, b"up")
     terminal = process.terminal
     assert terminal.is_canonical()
-    assert not terminal.is_echo_enabled()
+    assert not terminal._local_modes() & termios.ECHO
     with pytest.raises(AgentError) as caught:
         terminal.write(b"x" * 4096 + b"\n", LONG)
     assert caught.value.code == "line_too_long"
@@ -82,7 +83,7 @@ def test_resize_and_echo(host: PtyHostClient) -> None:
     process = host.spawn(spec("bash", "-c", "trap 'stty size' WINCH; echo up; while :; do read -t 0.1 x; done"))
     read_until(process, b"up")
     process.terminal.set_echo(on=True)
-    assert process.terminal.is_echo_enabled()
+    assert process.terminal._local_modes() & termios.ECHO
     process.terminal.resize(rows=20, cols=60)
     read_until(process, b"20 60")
 

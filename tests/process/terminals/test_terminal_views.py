@@ -81,17 +81,17 @@ def test_stalled_viewer_does_not_block_agent(harness: Bench) -> None:
     """Skipped bytes are counted exactly."""
     agent = harness.open("shell")
     live = live_of(harness)
-    at = live.end_offset
+    at = live._terminal.end
     result = harness.turn(agent, "yes 0123456789012345678901234567890123456789 | head -c 20000000; echo; echo over")
     assert result.status is TurnStatus.COMPLETED
-    assert live.end_offset - at > 20_000_000
+    assert live._terminal.end - at > 20_000_000
     assert live.read(at, 10) is None
     snapshot = live.snapshot()
-    assert snapshot.offset == live.end_offset
+    assert snapshot.offset == live._terminal.end
     viewer = ScreenEmulator(rows=40, columns=100)
     viewer.feed(snapshot.paint)
     assert "over" in viewer.capture().text
-    kept = live.read(live.end_offset - RING_BUFFER_BYTES, RING_BUFFER_BYTES)
+    kept = live.read(live._terminal.end - RING_BUFFER_BYTES, RING_BUFFER_BYTES)
     assert kept is not None and len(kept) == RING_BUFFER_BYTES
 
 
@@ -106,7 +106,7 @@ def test_terminal_state_reports_current_run(harness: Bench, pool: ThreadPoolExec
     assert "got hello" in turn.result(timeout=60).output
     assert live.state().run_id is None
     version = live.state().version
-    waiting = pool.submit(live.wait, live.end_offset, version, timedelta(seconds=10))
+    waiting = pool.submit(live.wait, live._terminal.end, version, timedelta(seconds=10))
     assert agent.close(timedelta(0))
     waiting.result(timeout=60)
     assert live.state().ended
@@ -222,9 +222,11 @@ def test_verbose_user_command_blocks_input_until_done(harness: Bench, pool: Thre
     agent = harness.open("shell")
     live, marked = live_of(harness), harness.directory / "done"
     flood = f"yes 0123456789 | head -c {3 * RING_BUFFER_BYTES}; until [ -e {marked} ]; do sleep 0.05; done"
-    begun = live.end_offset
+    begun = live._terminal.end
     live.send_keys(f"{flood}\r".encode(), SOON)
-    eventually(lambda: live.end_offset - begun >= 3 * RING_BUFFER_BYTES, within=20, description="all output is written")
+    eventually(
+        lambda: live._terminal.end - begun >= 3 * RING_BUFFER_BYTES, within=20, description="all output is written"
+    )
     turn = pool.submit(harness.turn, agent, "echo by queue")
     eventually(lambda: live.state().run_id is not None, description="bound")
     time_of_silence(live)
@@ -236,16 +238,18 @@ def test_verbose_user_command_blocks_input_until_done(harness: Bench, pool: Thre
 def test_prompt_is_detected_despite_later_output(harness: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """A background job keeps printing."""
     agent = harness.open("shell")
-    live, begun = live_of(harness), live_of(harness).end_offset
+    live, begun = live_of(harness), live_of(harness)._terminal.end
     live.send_keys(f"(yes 0123456789 | head -c {3 * RING_BUFFER_BYTES}) &\r".encode(), SOON)
-    eventually(lambda: live.end_offset - begun >= 3 * RING_BUFFER_BYTES, within=20, description="all output is written")
+    eventually(
+        lambda: live._terminal.end - begun >= 3 * RING_BUFFER_BYTES, within=20, description="all output is written"
+    )
     monkeypatch.setattr("oah.adapters.agents.drivers.marker._PROMPT_WAIT_SECONDS", 0.3)
     assert harness.turn(agent, "echo by queue").output.strip().startswith("by queue")
 
 
 def time_of_silence(live: LiveView) -> None:
     """Wait briefly for terminal activity."""
-    live.wait(live.end_offset, live.state().version, timedelta(seconds=0.4))
+    live.wait(live._terminal.end, live.state().version, timedelta(seconds=0.4))
 
 
 def test_keystrokes_wait_for_input_delivery(harness: Bench) -> None:

@@ -2,7 +2,7 @@
 
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from datetime import timedelta
@@ -193,7 +193,7 @@ class MarkerAgent(PtyAgent):
             process.terminal.write(line.encode() + b"\n", _WRITE_TIMEOUT)
 
     @contextmanager
-    def _lock_idle_prompt(self, watch: TurnMonitor) -> Iterator[None]:
+    def _lock_idle_prompt(self, watch: TurnMonitor) -> Generator[None]:
         """Hold the input lock once no user is typing, has an unfinished line or is running a command.
 
         A program may discard input that arrives before its next prompt. Raises AgentError `composer_not_empty`.

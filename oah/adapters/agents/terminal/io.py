@@ -17,7 +17,7 @@ import termios
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from datetime import timedelta
 
@@ -120,7 +120,7 @@ class PtyTerminal:
         return b"".join(taken)
 
     @contextmanager
-    def lossless(self) -> Iterator[None]:
+    def lossless(self) -> Generator[None]:
         """Apply back-pressure instead of dropping output. The caller must keep reading meanwhile."""
         self._lossless = True
         try:
@@ -269,9 +269,6 @@ class PtyTerminal:
 
     def is_canonical(self) -> bool:
         return bool(self._local_modes() & termios.ICANON)
-
-    def is_echo_enabled(self) -> bool:
-        return bool(self._local_modes() & termios.ECHO)
 
     def set_echo(self, *, on: bool) -> None:
         """Turn kernel echo on or off. The program may change the setting again."""

@@ -120,11 +120,6 @@ class LiveView:
             ended=self._ended,
         )
 
-    @property
-    def end_offset(self) -> int:
-        """Offset of the next output byte."""
-        return self._terminal.end
-
     def read(self, offset: int, limit: int) -> bytes | None:
         """Read output from `offset`. Return None if it is no longer buffered."""
         return self._terminal.replay(offset, limit)

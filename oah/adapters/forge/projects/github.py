@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from itertools import batched
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -125,8 +126,7 @@ class GitHubProject(HubProject):
         """
         owner, name = self._api.url.split("/")[-2:]
         summaries = {}
-        for start in range(0, len(numbers), _SUMMARIES_PER_QUERY):
-            batch = numbers[start : start + _SUMMARIES_PER_QUERY]
+        for batch in batched(numbers, _SUMMARIES_PER_QUERY):
             fields = " ".join(f"p{each}: pullRequest(number: {each}) {{ ...summary }}" for each in batch)
             for each in self._query(_SUMMARIES % fields, {"owner": owner, "name": name})["repository"].values():
                 checks = str(each["statusCheckRollup"])

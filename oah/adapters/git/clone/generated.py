@@ -4,7 +4,7 @@ import contextlib
 import json
 import os
 import re
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Generator, Iterable
 from pathlib import Path
 
 from oah.adapters.git.clone.files import GitFiles
@@ -27,7 +27,7 @@ class GitGeneratedFiles:
     @contextlib.contextmanager
     def ignoring_generated(
         self, *, setup: bool, is_untouched: bool = False, kept: Collection[str] = (), foreign: Collection[str] = ()
-    ) -> Iterator[ReportAdditions]:
+    ) -> Generator[ReportAdditions]:
         """Leave the block's new files out of commits for as long as they are unchanged and not staged."""
         changed: set[str] = set()
         untracked: set[str] = set()

@@ -3,7 +3,7 @@
 import contextlib
 import functools
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable
 
 from oah.adapters.homes.snapshots.format import Chunk, Node, SnapshotDamaged, Tree
 from oah.adapters.homes.snapshots.shared_bases import SharedBaseStore
@@ -90,7 +90,7 @@ class Verification:
                         (self._shared_chunks if shared_bases.is_shared(chunk.pack) else own)[chunk.pack].add(chunk)
 
     @contextlib.contextmanager
-    def _recording(self) -> Iterator[None]:
+    def _recording(self) -> Generator[None]:
         try:
             yield
         except SnapshotDamaged as error:

@@ -6,7 +6,7 @@ and a pause or cap of an unknown kind is ignored.
 
 import json
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
 from functools import lru_cache, wraps
 from typing import Any, Concatenate
@@ -58,7 +58,7 @@ def decode_readable[T](decode: Callable[[Any], T], rows: Iterable[Any]) -> list[
 
 
 @contextmanager
-def skip_unreadable() -> Iterator[None]:
+def skip_unreadable() -> Generator[None]:
     """Leave the block, with a log entry, if it meets a row that cannot be decoded."""
     try:
         yield

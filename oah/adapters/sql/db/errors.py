@@ -2,7 +2,7 @@
 
 import sqlite3
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 
 from sqlalchemy import exc
@@ -89,7 +89,7 @@ def is_lock_conflict(error: OahError) -> bool:
 
 
 @contextmanager
-def translate_sql_errors() -> Iterator[None]:
+def translate_sql_errors() -> Generator[None]:
     """Re-raise database exceptions from the block as OAH errors."""
     try:
         yield

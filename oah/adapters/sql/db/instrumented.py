@@ -1,7 +1,7 @@
 """Record transaction durations and error counts for any database dialect."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from datetime import timedelta
 
@@ -74,12 +74,12 @@ class InstrumentedDatabase(Database):
         self._database.close()
 
     @contextmanager
-    def _timed[T](self, work: str, transaction: AbstractContextManager[T]) -> Iterator[T]:
+    def _timed[T](self, work: str, transaction: AbstractContextManager[T]) -> Generator[T]:
         with self._measure(work), transaction as handle:
             yield handle
 
     @contextmanager
-    def _measure(self, work: str) -> Iterator[None]:
+    def _measure(self, work: str) -> Generator[None]:
         started_at = time.monotonic()
         try:
             yield

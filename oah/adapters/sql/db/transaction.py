@@ -6,7 +6,7 @@ sends each statement at once. Work that every turn of an agent causes belongs in
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from functools import cached_property
@@ -112,7 +112,7 @@ class Repository:
         self._workspace_names: dict[WorkspaceId, str] = {DEFAULT_WORKSPACE: DEFAULT_WORKSPACE}
 
     @contextmanager
-    def _transaction(self, sessions_to_lock: Iterable[SessionId] = ()) -> Iterator[Transaction]:
+    def _transaction(self, sessions_to_lock: Iterable[SessionId] = ()) -> Generator[Transaction]:
         """Open a write transaction and lock the given session rows in ID order."""
         with self._database.write() as connection:
             transaction = Transaction(self._database, connection, sorted(set(sessions_to_lock)))
@@ -123,7 +123,7 @@ class Repository:
     @contextmanager
     def _hot_transaction(
         self, sessions_to_lock: Iterable[SessionId], *, reads_sessions: bool = True
-    ) -> Iterator[HotTransaction]:
+    ) -> Generator[HotTransaction]:
         """Open a transaction for constant statements. The session locks are sent with its first statements.
 
         Without `reads_sessions`, the transaction's `sessions` stay empty, which saves loading their rows.

@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from itertools import batched
 from typing import Any
 
 from sqlalchemy import Connection, Select, Table, Text, and_, cast, exists, func, literal, or_, select, text
@@ -86,9 +87,9 @@ class SessionStorageRepository(Repository):
         return self.read_sessions(ids)
 
     def read_sessions(self, session_ids: Sequence[str]) -> Iterator[Session]:
-        for start in range(0, len(session_ids), _PAGE_ROWS):
+        for batch in batched(session_ids, _PAGE_ROWS):
             with self._database.read() as connection:
-                page = _read_sessions(connection, session_ids[start : start + _PAGE_ROWS])
+                page = _read_sessions(connection, batch)
             yield from page
 
     def read_usable_sessions(self, closed_within: timedelta | None) -> Iterator[Session]:
@@ -104,8 +105,7 @@ class SessionStorageRepository(Repository):
     def find_without_files(self, session_ids: Sequence[str], age: timedelta) -> Iterator[str]:
         is_recent = or_(sessions.c.closed_at.is_(None), sessions.c.closed_at > now_plus_us(-(age // MICROSECOND)))
         query = select(sessions.c.id, sessions.c.home, or_(_IS_OPEN, _IS_BUSY, is_recent))
-        for start in range(0, len(session_ids), _PAGE_ROWS):
-            page = session_ids[start : start + _PAGE_ROWS]
+        for page in batched(session_ids, _PAGE_ROWS):
             with self._database.read() as connection:
                 rows = connection.execute(query.where(sessions.c.id.in_(page))).all()
             yield from set(page).difference(name for name, home, is_live in rows if is_live or _names_files(home))
@@ -117,8 +117,7 @@ class SessionStorageRepository(Repository):
         return self._find_unknown(runs, run_ids)
 
     def _find_unknown(self, table: Table, ids: Sequence[str]) -> Iterator[str]:
-        for start in range(0, len(ids), _PAGE_ROWS):
-            page = ids[start : start + _PAGE_ROWS]
+        for page in batched(ids, _PAGE_ROWS):
             with self._database.read() as connection:
                 known = connection.scalars(select(table.c.id).where(table.c.id.in_(page))).all()
             yield from set(page).difference(known)
@@ -151,12 +150,12 @@ class SessionStorageRepository(Repository):
             rows = connection.execute(remembered).all()
             is_remembered = exists().where(_VERDICT_IS_CURRENT)
             ids = connection.scalars(select(sessions.c.id).where(*conditions, ~is_remembered)).all()
-        for start in range(0, len(rows), _PAGE_ROWS):
-            yield from decode_readable(_remembered_from_row, rows[start : start + _PAGE_ROWS])
+        for page in batched(rows, _PAGE_ROWS):
+            yield from decode_readable(_remembered_from_row, page)
         ids = sorted(set(ids).difference(row.id for row in rows))
-        for start in range(0, len(ids), _PAGE_ROWS):
+        for batch in batched(ids, _PAGE_ROWS):
             with self._database.read() as connection:
-                page = _describe_all(connection, ids[start : start + _PAGE_ROWS])
+                page = _describe_all(connection, batch)
             yield from (each for each in page if each.activity.last_at < cutoff)
 
     def remember(self, idle: IdleSession, verdict: Verdict) -> None:

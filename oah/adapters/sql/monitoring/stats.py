@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime, timedelta
+from itertools import batched
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, exists, func, select, text
@@ -113,8 +114,8 @@ class StatsRepository(Repository):
     def filter_existing_sessions(self, sessions: Sequence[SessionId]) -> set[SessionId]:
         known: set[SessionId] = set()
         with self._database.read() as connection:
-            for begin in range(0, len(sessions), LOOKUP_BATCH_SIZE):
-                chosen = select(_SESSIONS.c.id).where(_SESSIONS.c.id.in_(sessions[begin : begin + LOOKUP_BATCH_SIZE]))
+            for batch in batched(sessions, LOOKUP_BATCH_SIZE):
+                chosen = select(_SESSIONS.c.id).where(_SESSIONS.c.id.in_(batch))
                 known |= {SessionId(row[0]) for row in connection.execute(chosen)}
         return known
 

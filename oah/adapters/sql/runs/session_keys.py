@@ -4,7 +4,7 @@ A *session key* is a caller's own name for a session. It is free once that sessi
 session needs no write here.
 """
 
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Any
 
@@ -52,7 +52,7 @@ def _select_submitted_run(workspace_id: WorkspaceId, idempotency_key: str) -> Se
 
 
 @contextmanager
-def locked_key(transaction: Transaction, workspace_id: WorkspaceId, key: str) -> Iterator[SessionId | None]:
+def locked_key(transaction: Transaction, workspace_id: WorkspaceId, key: str) -> Generator[SessionId | None]:
     """Lock a session key until the transaction ends, and yield the ID of its open session, or None.
 
     To avoid deadlocks, the caller must not lock an existing session afterwards.

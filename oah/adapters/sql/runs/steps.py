@@ -1,6 +1,6 @@
 """Store a run's steps and waits, under the fence of its attempt."""
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
@@ -189,7 +189,7 @@ class StepRepository(Repository):
     @contextmanager
     def _fenced_run(
         self, caller: RunCaller, *, active: bool = True, write: str = "step"
-    ) -> Iterator[tuple[Transaction, Run]]:
+    ) -> Generator[tuple[Transaction, Run]]:
         """Lock the run's session, reread the run and yield the transaction and run.
 
         If `active` is set, check the fence first.
@@ -201,7 +201,7 @@ class StepRepository(Repository):
             yield transaction, run
 
     @contextmanager
-    def _hot_fenced_run(self, caller: RunCaller) -> Iterator[tuple[HotTransaction, Run]]:
+    def _hot_fenced_run(self, caller: RunCaller) -> Generator[tuple[HotTransaction, Run]]:
         """Yield an active run as `_fenced_run` does, in a transaction for constant statements."""
         with self._hot_transaction([self._find_session(caller)]) as transaction:
             run = read_run(transaction, caller.run_id)

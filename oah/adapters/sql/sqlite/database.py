@@ -3,7 +3,7 @@
 import sqlite3
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import closing, contextmanager, suppress
 from datetime import timedelta
 from typing import Any
@@ -95,7 +95,7 @@ class SqliteDatabase(Database):
         self._mark_connection: sqlite3.Connection | None = None
 
     @contextmanager
-    def hot(self) -> Iterator[SqliteStatements]:
+    def hot(self) -> Generator[SqliteStatements]:
         """Open a write transaction on the writer's raw connection."""
         with translate_sql_errors():
             proxied = self._writer.raw_connection()
@@ -117,7 +117,7 @@ class SqliteDatabase(Database):
             proxied.close()
 
     @contextmanager
-    def write(self) -> Iterator[Connection]:
+    def write(self) -> Generator[Connection]:
         """Open a SQLAlchemy Core transaction on the writer connection."""
         with translate_sql_errors(), self._writer.connect() as connection:
             connection.begin()
@@ -126,13 +126,13 @@ class SqliteDatabase(Database):
             commit_or_raise(connection.commit, lambda: not driver.in_transaction)
 
     @contextmanager
-    def read(self) -> Iterator[Connection]:
+    def read(self) -> Generator[Connection]:
         """Open a read snapshot that does not block the writer."""
         with translate_sql_errors(), self._readers.connect() as connection:
             yield connection
 
     @contextmanager
-    def lookup(self) -> Iterator[SqliteStatements]:
+    def lookup(self) -> Generator[SqliteStatements]:
         """Provide the hot-path queries on a reader's connection."""
         with translate_sql_errors(), closing(self._readers.raw_connection()) as proxied:
             connection = proxied.driver_connection
@@ -173,7 +173,7 @@ class SqliteDatabase(Database):
         self._mark_connection = None
 
     @contextmanager
-    def migration_transaction(self) -> Iterator[Connection]:
+    def migration_transaction(self) -> Generator[Connection]:
         """Open a migration transaction under a file lock, so that processes starting together wait for the schema."""
         lock = self.path.with_name(self.path.name + ".migrate")
         try:

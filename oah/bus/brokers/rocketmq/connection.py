@@ -6,7 +6,7 @@ same error, take no CA, cannot end a poll, and receive nothing for minutes after
 
 import secrets
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -179,7 +179,7 @@ class Connection:
             return method(request, metadata=self._sign(), timeout=TIMEOUT_SECONDS)
 
     @contextmanager
-    def _translate_errors(self) -> Iterator[None]:
+    def _translate_errors(self) -> Generator[None]:
         try:
             yield
         except (grpc.RpcError, ValueError) as error:  # A closed channel raises ValueError.

@@ -119,7 +119,7 @@ class _OrNone(click.ParamType[object]):
         return f"{self.inner.get_metavar(param, ctx) or self.inner.name.upper()}|none"
 
 
-CLEARED = object()
+CLEARED = sentinel("CLEARED")
 
 
 @workspace.command()

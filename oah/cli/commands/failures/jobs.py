@@ -1,6 +1,6 @@
 """`oah job`: manage and execute maintenance jobs."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -137,7 +137,7 @@ def report_job_result(ended: documents.JobDetail, *, as_json: bool) -> Exit:
 
 
 @contextmanager
-def job_progress_bar(title: str) -> Iterator[Callable[[documents.Job], None]]:
+def job_progress_bar(title: str) -> Generator[Callable[[documents.Job], None]]:
     """Yield a callback that updates a progress bar from a job. The bar is shown only if stderr is a terminal."""
     with progress_bar(title) as advance:
         yield lambda job: advance(job["done"] + job["failed"], job["total"] or 0)

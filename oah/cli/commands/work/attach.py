@@ -11,7 +11,7 @@ import termios
 import threading
 import time
 import tty
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 
 import click
@@ -134,7 +134,7 @@ def _report_close(code: int | None, reason: str, status: str | None) -> Exit:
 
 
 @contextmanager
-def _raw_terminal() -> Iterator[None]:
+def _raw_terminal() -> Generator[None]:
     """Switch to raw mode and the alternate screen, and restore both on exit."""
     stdin = sys.stdin.fileno() if sys.stdin.isatty() else None
     before = None if stdin is None else termios.tcgetattr(stdin)

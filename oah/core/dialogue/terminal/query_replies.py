@@ -6,7 +6,7 @@ A reply never contains text that the program chose.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from oah.core.dialogue.terminal.escapes import Query, QueryKind
 
@@ -28,7 +28,7 @@ class TerminalState:
     columns: int
     row: int
     column: int
-    modes: Mapping[int, bool] = field(default_factory=dict)
+    modes: Mapping[int, bool] = frozendict()
 
 
 def reply_to_query(query: Query, terminal: TerminalState) -> bytes:

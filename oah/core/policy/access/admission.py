@@ -7,7 +7,7 @@ surrogates, which cannot be encoded as UTF-8.
 import math
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -44,11 +44,11 @@ class AdmissionRules:
     furthest: timedelta = timedelta(days=3660)
     """Maximum duration, and maximum distance of a timestamp from now."""
     retries: int = 100
-    agent_options: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    agent_options: Mapping[str, frozenset[str]] = frozendict()
     """For each known profile, the agent options that it supports, such as `model` or `permissions=ask`."""
-    providers: Mapping[str, ProviderRules] = field(default_factory=dict)
+    providers: Mapping[str, ProviderRules] = frozendict()
     """For each known profile that uses a model, how its program reaches the model provider."""
-    default_permissions: Mapping[str, Permissions] = field(default_factory=dict)
+    default_permissions: Mapping[str, Permissions] = frozendict()
     """For each known profile that has permission levels, the effective level of a session that sets none."""
     check_schema: Callable[[Mapping[str, Any], WorkspaceId], None] = lambda schema, workspace_id: None
     """Compiles a workspace's JSON Schema within limits, and raises if that fails. By default, only the worker does."""

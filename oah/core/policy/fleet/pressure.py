@@ -4,7 +4,7 @@ Pressure starts when a metric reaches its threshold. Hysteresis and a minimum du
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
 
@@ -74,7 +74,7 @@ class PressureRules:
 class Pressure:
     """Resources under pressure, with their monotonic start times. Truthy if there are any."""
 
-    since: Mapping[Resource, float] = field(default_factory=dict)
+    since: Mapping[Resource, float] = frozendict()
 
     def __bool__(self) -> bool:
         return bool(self.since)

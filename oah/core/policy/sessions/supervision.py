@@ -6,7 +6,7 @@ longer served returns to its queue.
 """
 
 from collections.abc import Mapping, Set
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum, auto
 
@@ -79,7 +79,7 @@ class Demand:
     recorded: Set[str] = frozenset()
     staffed: Set[str] = frozenset()
     served: Set[str] = frozenset()
-    unused: Mapping[str, timedelta] = field(default_factory=dict)
+    unused: Mapping[str, timedelta] = frozendict()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

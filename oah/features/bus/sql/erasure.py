@@ -7,6 +7,7 @@ caller's next repeat would count as a new request, and would run. Its response b
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import batched
 from typing import Any
 
 from sqlalchemy import Connection, Select, Table, delete, exists, select, update
@@ -88,8 +89,8 @@ class RequestEraser:
         """Find requests without a lock, and erase those that still match while the relay and the runtime wait."""
         with self.database.read() as connection:
             found = connection.scalars(query.with_only_columns(_inbox.c.seq)).all()
-        for start in range(0, len(found), _BATCH_SIZE):
-            batch = query.where(self.database.among(_inbox.c.seq, found[start : start + _BATCH_SIZE]))
+        for page in batched(found, _BATCH_SIZE):
+            batch = query.where(self.database.among(_inbox.c.seq, page))
             with self.database.locked(AGENTS, RELAY) as (connection, now):
                 for row in connection.execute(batch).all():
                     self._erase(connection, row, now)

@@ -8,7 +8,7 @@ Either way, a sandbox is outdated once such a file, or an entry beside a sealed 
 """
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -58,7 +58,7 @@ class ReplaceableFiles:
         return project if any(self.is_exposed(each, [project]) for each in inside) else None
 
     @contextmanager
-    def watch(self, confinement: Confinement) -> Iterator[Callable[[], str | None]]:
+    def watch(self, confinement: Confinement) -> Generator[Callable[[], str | None]]:
         """See `Sandbox.watch`."""
         with ExitStack() as held:
             # A file system can reuse an inode's number at once. The sandbox itself holds the other entries' inodes.

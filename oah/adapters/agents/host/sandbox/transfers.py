@@ -7,7 +7,7 @@ a sandbox. Each operation therefore refuses a root that has become a link since.
 import errno
 import os
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import groupby
 
@@ -79,7 +79,7 @@ def write_uploads(root: str, uploads: list[tuple[str, bytes | None, int]]) -> tu
 
 
 @contextmanager
-def _stage(parent: int, name: str, content: bytes, added_mode: int) -> Iterator[Callable[[], None]]:
+def _stage(parent: int, name: str, content: bytes, added_mode: int) -> Generator[Callable[[], None]]:
     """Write a temporary file, and yield a function that puts it in place."""
     mode = _read_mode(parent, name) | added_mode
     temporary = f".oah-upload-{os.urandom(8).hex()}"
@@ -125,7 +125,7 @@ def list_entries(root: str, name: str) -> list[tuple[str, str, int | None]]:
 
 
 @contextmanager
-def _open_below(root: str, name: str, *, creates: bool = False) -> Iterator[tuple[int, str]]:
+def _open_below(root: str, name: str, *, creates: bool = False) -> Generator[tuple[int, str]]:
     if (top := open_exact(root)) is None:
         os.stat(root)  # Raises the reason if the root is missing or forbidden.
         raise OSError(errno.ELOOP, "the root was replaced by a link after the caller checked it")
