@@ -5,7 +5,7 @@ Every request under `/v1` is authenticated before it is parsed. A key is bound t
 """
 
 import threading
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Annotated, Any, cast
 from urllib.parse import urlsplit
 
@@ -160,20 +160,21 @@ class Keyring:
             self._cache = {digest: seen for digest, seen in self._cache.items() if seen[0].id != key_id}
 
 
+@dataclass(frozen=True, slots=True)
 class AuthMiddleware:
     """ASGI middleware that stores the `Principal` in the request state or responds with 401."""
 
-    def __init__(self, app: ASGIApp, *, mode: AuthMode, keyring: Keyring) -> None:
-        self._app = app
-        self._mode = mode
-        self._keyring = keyring
+    app: ASGIApp
+    _: KW_ONLY
+    mode: AuthMode
+    keyring: Keyring
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         path = scope.get("path", "")
         if scope["type"] not in ("http", "websocket") or not (
             path == PROTECTED_PREFIX or path.startswith(PROTECTED_PREFIX + "/")
         ):
-            await self._app(scope, receive, send)
+            await self.app(scope, receive, send)
             return
         try:
             headers = _read_auth_headers(scope)
@@ -182,20 +183,20 @@ class AuthMiddleware:
             await problems.error_response(error)(scope, receive, send)
             return
         scope.setdefault("state", {})["principal"] = principal
-        await self._app(scope, receive, send)
+        await self.app(scope, receive, send)
 
     async def _authenticate(self, headers: dict[bytes, bytes]) -> Principal:
         kind, _, secret = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
         secret = secret.strip()
-        if self._mode is AuthMode.OFF:
+        if self.mode is AuthMode.OFF:
             _require_loopback_host(headers.get(b"host", b"").decode("latin-1"))
         if kind.lower() == "bearer" and run_keys.is_run_key(secret):
-            return Principal(None, await run_in_threadpool(self._keyring.resolve_run_key, secret))
-        if self._mode is AuthMode.OFF:
+            return Principal(None, await run_in_threadpool(self.keyring.resolve_run_key, secret))
+        if self.mode is AuthMode.OFF:
             return Principal(None)
         if kind.lower() != "bearer" or not secret:
             raise Unauthorized("an API key is required", hint="set OAH_API_KEY, or send 'Authorization: Bearer KEY'")
-        key = self._keyring.get_cached(secret) or await run_in_threadpool(self._keyring.look_up, secret)
+        key = self.keyring.get_cached(secret) or await run_in_threadpool(self.keyring.look_up, secret)
         return Principal(key, digest=logins.digest(secret))
 
 

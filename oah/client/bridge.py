@@ -59,7 +59,7 @@ def iterable[**P, T](
         items = await run_bridged(lambda: method(self._sync, *args, **kwargs))
         try:
             while (item := await run_bridged(lambda: next(items, _END))) is not _END:
-                yield cast(T, item)
+                yield item
         finally:
             if isinstance(items, Generator):
                 await run_bridged(items.close)

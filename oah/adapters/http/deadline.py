@@ -9,6 +9,7 @@ import ssl
 import threading
 from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
+from dataclasses import dataclass
 from types import ModuleType
 from typing import Any
 
@@ -79,35 +80,35 @@ class DeadlineBackend:
         """Do nothing, since connections are not retried."""
 
 
+@dataclass(frozen=True, slots=True)
 class DeadlineStream:
     """Stream that applies the request's deadline to every read and write."""
 
-    def __init__(self, inner: Any, deadline: Deadline, library: ModuleType) -> None:
-        self._library = library
-        self._inner = inner
-        self._deadline = deadline
+    inner: Any
+    deadline: Deadline
+    library: ModuleType
 
     def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
-        return bytes(self._inner.read(max_bytes, self._deadline.remaining(self._library.ReadTimeout)))
+        return bytes(self.inner.read(max_bytes, self.deadline.remaining(self.library.ReadTimeout)))
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:
         """Write the buffer in chunks, checking the deadline before each."""
         for start in range(0, len(buffer), 65_536):
-            self._inner.write(buffer[start : start + 65_536], self._deadline.remaining(self._library.WriteTimeout))
+            self.inner.write(buffer[start : start + 65_536], self.deadline.remaining(self.library.WriteTimeout))
 
     def close(self) -> None:
         """Close the connection."""
-        self._inner.close()
+        self.inner.close()
 
     def start_tls(
         self, ssl_context: ssl.SSLContext, server_hostname: str | None = None, timeout: float | None = None
     ) -> DeadlineStream:
         """Perform the TLS handshake for the original host name within the deadline."""
-        left = self._deadline.remaining(self._library.ConnectTimeout)
-        return DeadlineStream(self._inner.start_tls(ssl_context, server_hostname, left), self._deadline, self._library)
+        left = self.deadline.remaining(self.library.ConnectTimeout)
+        return DeadlineStream(self.inner.start_tls(ssl_context, server_hostname, left), self.deadline, self.library)
 
     def get_extra_info(self, info: str) -> Any:
-        return self._inner.get_extra_info(info)
+        return self.inner.get_extra_info(info)
 
 
 def resolve_host(host: str, port: int, seconds: float, library: ModuleType) -> list[str]:

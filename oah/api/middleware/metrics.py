@@ -1,5 +1,7 @@
 """Record request counts by route template, and latency for non-streaming routes."""
 
+from dataclasses import KW_ONLY, dataclass
+
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from oah.ports.clock import Clock
@@ -9,19 +11,20 @@ METHODS = frozenset({"GET", "POST", "PATCH", "PUT", "DELETE", "HEAD", "OPTIONS"}
 STREAMING_SUFFIXES = ("/events", "/subscribe", "/receive", "/mcp")
 
 
+@dataclass(frozen=True, slots=True)
 class MetricsMiddleware:
     """ASGI middleware for request metrics. It is outermost so that it also counts rejected requests."""
 
-    def __init__(self, app: ASGIApp, *, telemetry: Telemetry, clock: Clock) -> None:
-        self._app = app
-        self._telemetry = telemetry
-        self._clock = clock
+    app: ASGIApp
+    _: KW_ONLY
+    telemetry: Telemetry
+    clock: Clock
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or scope["method"] not in METHODS:
-            await self._app(scope, receive, send)
+            await self.app(scope, receive, send)
             return
-        started_at = self._clock.monotonic()
+        started_at = self.clock.monotonic()
         status = 500
 
         async def watched(message: Message) -> None:
@@ -31,9 +34,9 @@ class MetricsMiddleware:
             await send(message)
 
         try:
-            await self._app(scope, receive, watched)
+            await self.app(scope, receive, watched)
         finally:
             route = getattr(scope.get("route"), "path", "other")
-            self._telemetry.count("oah_http_requests_total", route=route, method=scope["method"], status=str(status))
+            self.telemetry.count("oah_http_requests_total", route=route, method=scope["method"], status=str(status))
             if not route.endswith(STREAMING_SUFFIXES):
-                self._telemetry.observe("oah_http_request_seconds", self._clock.monotonic() - started_at, route=route)
+                self.telemetry.observe("oah_http_request_seconds", self.clock.monotonic() - started_at, route=route)

@@ -165,14 +165,14 @@ class _Stream:
             self._access_checked_at = now
 
 
+@dataclass(frozen=True, slots=True)
 class LongPollReceive:
     """A receive that waits for a queue group's next message."""
 
-    def __init__(self, notifier: MailboxNotifier, clock: Clock, options: MailboxReadOptions, group: str) -> None:
-        self._notifier = notifier
-        self._clock = clock
-        self._options = options
-        self._group = group
+    notifier: MailboxNotifier
+    clock: Clock
+    options: MailboxReadOptions
+    group: str
 
     async def wait_for_messages(
         self, take: Callable[[], list[LeasedMessage]], *, wait: timedelta, hung_up: Callable[[], Awaitable[object]]
@@ -181,10 +181,10 @@ class LongPollReceive:
 
         Raises `Unauthorized`, or any error from `take`.
         """
-        options, notifier = self._options, self._notifier
-        end = self._clock.monotonic() + wait.total_seconds()
+        options, notifier = self.options, self.notifier
+        end = self.clock.monotonic() + wait.total_seconds()
         with notifier.register_reader(options.mailbox.id, options.by, limit=options.limit) as (watched, signal):
-            group_state = watched.groups.setdefault((self._group, options.priorities), GroupPollState())
+            group_state = watched.groups.setdefault((self.group, options.priorities), GroupPollState())
             disconnected = asyncio.ensure_future(hung_up())
             disconnected.add_done_callback(lambda _: signal.notify())
             try:
@@ -192,7 +192,7 @@ class LongPollReceive:
                 while True:
                     signal.clear()
                     taken = await self._poll(take, watched, group_state, disconnected, trust_hint=notified)
-                    remaining = end - self._clock.monotonic()
+                    remaining = end - self.clock.monotonic()
                     if taken or remaining <= 0 or notifier.closing or disconnected.done():
                         return taken
                     notified = await signal.wait(min(remaining, RECEIVE_POLL_SECONDS))
@@ -216,8 +216,8 @@ class LongPollReceive:
             version = box.version
             if gone.done() or (trust_hint and share.empty_at_version == version):
                 return []
-            if self._options.allowed is not allow_always:
-                await run_in_threadpool(self._options.allowed)
+            if self.options.allowed is not allow_always:
+                await run_in_threadpool(self.options.allowed)
             taken = await run_in_threadpool(take)
             if not taken:
                 share.empty_at_version = version

@@ -1,7 +1,7 @@
 """Store a workspace's secrets encrypted, and resolve secrets for its sessions."""
 
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.sessions.session import MISPLACED_CREDENTIAL, Session, guarded_secret_names, is_secret_name
@@ -18,13 +18,13 @@ MAX_SECRETS = 1_000
 """Limit per workspace."""
 
 
+@dataclass(frozen=True, slots=True)
 class WorkspaceSecrets:
     """`Secrets` implementation that prefers a stored secret to those of `fallback`."""
 
-    def __init__(self, store: SecretStore, cipher: SecretCipher, fallback: UnboundSecrets) -> None:
-        self._store = store
-        self._cipher = cipher
-        self._fallback = fallback
+    store: SecretStore
+    cipher: SecretCipher
+    fallback: UnboundSecrets
 
     def put(
         self, workspace_id: WorkspaceId, name: str, value: str, *, by: str, origin: str | None = None
@@ -35,7 +35,7 @@ class WorkspaceSecrets:
         """
         validate_secret_name(name)
         admission.validate_text(value, field_name="value", limit=MAX_VALUE_BYTES, empty=False)
-        existing = self._store.list_secrets(workspace_id)
+        existing = self.store.list_secrets(workspace_id)
         if looks_like_token(name) and all(each.name != name for each in existing):
             raise InvalidRequest(MISPLACED_CREDENTIAL, code="invalid_secret_name")
         origin = None if origin is None else parse_origin(origin)
@@ -53,12 +53,12 @@ class WorkspaceSecrets:
         # A process with the wrong key must not replace a value with one that the workers cannot read.
         for sample in {each.key_id: each.name for each in existing}.values():
             self._decrypt(workspace_id, sample)
-        return self._store.put_secret(replace(self._cipher.encrypt(workspace_id, name, value), origin=origin), by=by)
+        return self.store.put_secret(replace(self.cipher.encrypt(workspace_id, name, value), origin=origin), by=by)
 
     def reencrypt(self, *, by: str) -> int:
         """Encrypt all secrets with the first key and return their number. Changes nothing if one is unreadable."""
-        cipher = self._cipher
-        return self._store.reencrypt_secrets(
+        cipher = self.cipher
+        return self.store.reencrypt_secrets(
             lambda secret: cipher.encrypt(secret.workspace_id, secret.name, cipher.decrypt(secret)), by=by
         )
 
@@ -71,7 +71,7 @@ class WorkspaceSecrets:
 
     def key_ids(self) -> frozenset[str]:
         """Return the IDs of the keys with which this process can decrypt secrets."""
-        return self._cipher.key_ids()
+        return self.cipher.key_ids()
 
     def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
         """See ports.secrets.Secrets. Raises `AgentError` if the secret exists but cannot be read, or is bound."""
@@ -92,7 +92,7 @@ class WorkspaceSecrets:
             raise AgentError(error.message, code=error.code, hint=error.hint) from error
         if stored is not None:
             return stored
-        value = self._fallback.get_secret(name, workspace_id)
+        value = self.fallback.get_secret(name, workspace_id)
         return None if value is None else ResolvedSecret(name, value)
 
     def build_mask(self, session: Session) -> SecretMask:
@@ -104,8 +104,8 @@ class WorkspaceSecrets:
         return RUN_KEY_MASK.including(each.value for each in found if each is not None and each.value)
 
     def _decrypt(self, workspace_id: WorkspaceId, name: str) -> ResolvedSecret | None:
-        secret = self._store.find_secret(workspace_id, name)
-        return None if secret is None else ResolvedSecret(name, self._cipher.decrypt(secret), secret.origin)
+        secret = self.store.find_secret(workspace_id, name)
+        return None if secret is None else ResolvedSecret(name, self.cipher.decrypt(secret), secret.origin)
 
 
 def _is_maskable(value: str) -> bool:

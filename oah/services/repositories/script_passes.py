@@ -4,7 +4,7 @@ The record is stored in the clone, so it matches the files in every snapshot and
 """
 
 import json
-from dataclasses import asdict, replace
+from dataclasses import KW_ONLY, asdict, dataclass, replace
 
 from oah.core.model.changes.change import UNAPPROVED
 from oah.core.model.runs.run import Run
@@ -17,13 +17,14 @@ from oah.services.repositories.attempt import CheckoutRecord, digest_text
 _START_OVER = "close this repository with `oah change close --repo`, and start it again"
 
 
+@dataclass(frozen=True, slots=True)
 class ScriptPasses:
     """Tracks the executions of a change's script in one clone. Each execution is a *pass*. Methods raise AgentError."""
 
-    def __init__(self, run: Run, clone: Clone, *, agent: str) -> None:
-        self._run = run
-        self._clone = clone
-        self._agent = agent
+    run: Run
+    clone: Clone
+    _: KW_ONLY
+    agent: str
 
     def prepare(self, record: CheckoutRecord) -> bool:
         """Undo the last pass if this run replaces it, and return whether the script has to run.
@@ -38,18 +39,18 @@ class ScriptPasses:
             self._require_permission_to_repeat()  # A refused run must keep its edits.
             self._write(replace(last, progress="running"))  # An interrupted rewind leaves half of the pass.
             try:
-                self._clone.history.rewind_script(last.ignored)
+                self.clone.history.rewind_script(last.ignored)
             except AgentError as error:
                 message = f"cannot undo the edits of run {last.run_id}: {error.message}"
                 raise AgentError(message, code=error.code, hint=_START_OVER) from error
             self.forget()
-            if last.run_id != self._run.id:
+            if last.run_id != self.run.id:
                 record.warn(f"an unsuccessful run's edits were discarded ({last.run_id})")
         return plan != "skip"
 
     def forget(self) -> None:
         """Drop the record, so that the next pass builds on the current files."""
-        self._clone.notes.write(NoteKind.SCRIPT, "")
+        self.clone.notes.write(NoteKind.SCRIPT, "")
 
     def require_whole(self) -> None:
         """Refuse to publish the files of a script that was cut short."""
@@ -61,26 +62,26 @@ class ScriptPasses:
         """Remember the files that precede the script."""
         self._require_permission_to_repeat()
         self.forget()  # The earlier note must never describe the new starting point.
-        ignored = self._clone.history.mark_script_start()
+        ignored = self.clone.history.mark_script_start()
         self._write(replace(self._describe(record), ignored=tuple(ignored)))
-        if self._agent == "shell" and self._run.input.startswith("#!"):
+        if self.agent == "shell" and self.run.input.startswith("#!"):
             record.warn("the agent `shell` ignores the script's #! line; use --agent exec")
 
     def advance(self, progress: Progress) -> None:
         """Record that this run's script has ended successfully, or has passed the check."""
-        if (last := self._read()) is not None and last.run_id == self._run.id:
+        if (last := self._read()) is not None and last.run_id == self.run.id:
             self._write(replace(last, progress=progress))
 
     def _require_permission_to_repeat(self) -> None:
-        if is_asked_to_continue(self._run):
-            raise refuse_continuation(self._run, AgentError)
+        if is_asked_to_continue(self.run):
+            raise refuse_continuation(self.run, AgentError)
 
     def _describe(self, record: CheckoutRecord) -> ScriptPass:
-        script = digest_text(self._run.input)
-        return ScriptPass(run_id=self._run.id, script=script, published_commit=record.state.published_commit)
+        script = digest_text(self.run.input)
+        return ScriptPass(run_id=self.run.id, script=script, published_commit=record.state.published_commit)
 
     def _read(self) -> ScriptPass | None:
-        if not (note := self._clone.notes.read(NoteKind.SCRIPT)):
+        if not (note := self.clone.notes.read(NoteKind.SCRIPT)):
             return None
         try:
             fields = json.loads(note)
@@ -91,4 +92,4 @@ class ScriptPasses:
             raise AgentError(message, code="repository_failed", hint=_START_OVER) from None
 
     def _write(self, script: ScriptPass) -> None:
-        self._clone.notes.write(NoteKind.SCRIPT, json.dumps(asdict(script)))
+        self.clone.notes.write(NoteKind.SCRIPT, json.dumps(asdict(script)))

@@ -1,6 +1,7 @@
 """Name the sensitive files in a push, and hold the push back if it needs a writer's release."""
 
 from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass
 
 from oah.core.model.repositories.branches import Branches
 from oah.core.model.repositories.repository import GitRepository, HeldCommit
@@ -18,16 +19,17 @@ The patch is cut only after its secrets are hidden, because half of a secret wou
 """
 
 
+@dataclass(frozen=True, slots=True)
 class SensitiveChanges:
     """Inspects the pushes of one attempt.
 
     `agent_files` has the patterns of all profiles. `released` is the commit that a writer has told the run to push.
     """
 
-    def __init__(self, agent_files: Sequence[str], *, needs_release: bool, released: str | None) -> None:
-        self._agent_files = agent_files
-        self._needs_release = needs_release
-        self._released = released
+    agent_files: Sequence[str]
+    _: KW_ONLY
+    needs_release: bool
+    released: str | None
 
     def inspect(
         self,
@@ -44,12 +46,12 @@ class SensitiveChanges:
         """
         head = branches.head
         touched = push.list_touched()
-        patterns = (*self._agent_files, *repository.sensitive_files)
+        patterns = (*self.agent_files, *repository.sensitive_files)
         proposed = policy.select_sensitive(touched.proposed, patterns)
         if head == branches.remote:
             return proposed
         paths = policy.select_sensitive(touched.unpushed, patterns)
-        if not policy.must_wait(head, paths, needs_release=self._needs_release, released=self._released):
+        if not policy.must_wait(head, paths, needs_release=self.needs_release, released=self.released):
             if paths:
                 record.warn(policy.WARNING + name_files(paths))
             return proposed

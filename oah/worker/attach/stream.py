@@ -6,6 +6,7 @@ snapshot, at most five times a second.
 
 import threading
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
@@ -109,27 +110,25 @@ class TerminalStream:
         self._connection.send(encoded(frame))
 
 
+@dataclass(frozen=True, slots=True)
 class KeyboardStream:
     """Forwards a writer's input while it holds the write lease, even if the session's agent is replaced."""
 
-    def __init__(
-        self, connection: EndpointConnection, session_id: SessionId, writer: WriteLease, terminals: LiveTerminals
-    ) -> None:
-        self._connection = connection
-        self._session_id = session_id
-        self._writer = writer
-        self._terminals = terminals
+    connection: EndpointConnection
+    session_id: SessionId
+    writer: WriteLease
+    terminals: LiveTerminals
 
     def run(self) -> None:
         """Forward input until another writer takes over, then send a note. Raises if the writer disconnects."""
-        self._send_note("granted", by=self._writer.by, before=self._writer.before)
-        while not self._writer.lost.is_set():
-            received = self._connection.receive(POLL_INTERVAL)
-            if isinstance(received, bytes) and not self._writer.lost.is_set():
+        self._send_note("granted", by=self.writer.by, before=self.writer.before)
+        while not self.writer.lost.is_set():
+            received = self.connection.receive(POLL_INTERVAL)
+            if isinstance(received, bytes) and not self.writer.lost.is_set():
                 self._type(received[:LONGEST_INPUT])
             elif isinstance(received, str):
                 self._resize(received)
-        self._send_note("taken_over", by=self._writer.taken_by[0])
+        self._send_note("taken_over", by=self.writer.taken_by[0])
 
     def _type(self, keys: bytes) -> None:
         self._on_terminal(lambda live: live.send_keys(keys, INPUT_TIMEOUT))
@@ -147,7 +146,7 @@ class KeyboardStream:
         self._on_terminal(lambda live: live.resize(rows=size[0], columns=size[1]))
 
     def _on_terminal(self, operation: Callable[[LiveTerminal], None]) -> None:
-        live = self._terminals.find(self._session_id)
+        live = self.terminals.find(self.session_id)
         if live is None:
             self._send_note("refused", code="no_terminal", message="the session has no agent at the moment")
             return
@@ -157,4 +156,4 @@ class KeyboardStream:
             self._send_note("refused", code=error.code, message=error.message)
 
     def _send_note(self, kind: str, **data: str | None) -> None:
-        self._connection.send(encoded(Note(kind, data)))
+        self.connection.send(encoded(Note(kind, data)))

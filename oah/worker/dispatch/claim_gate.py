@@ -1,37 +1,39 @@
 """Keep the claimer and listener in sync when the worker's ability to accept runs changes."""
 
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
 
 from oah.worker.dispatch.claimer import Claimer
 from oah.worker.dispatch.listener import DispatchListener
 
 
+@dataclass(frozen=True, slots=True)
 class ClaimGate:
     """Thread-safe control over claiming. `changed` triggers a heartbeat."""
 
-    def __init__(self, claimer: Claimer, listener: DispatchListener, *, changed: Callable[[], None]) -> None:
-        self._claimer = claimer
-        self._listener = listener
-        self._changed = changed
+    claimer: Claimer
+    listener: DispatchListener
+    _: KW_ONLY
+    changed: Callable[[], None]
 
     @property
     def cordoned(self) -> bool:
         """Whether the worker is cordoned."""
-        return self._claimer.intake.cordoned
+        return self.claimer.intake.cordoned
 
     @property
     def accepting(self) -> bool:
         """Whether the worker is neither cordoned nor under resource pressure."""
-        return not (self._claimer.intake.cordoned or self._claimer.intake.under_pressure)
+        return not (self.claimer.intake.cordoned or self.claimer.intake.under_pressure)
 
     def cordon(self, *, cordoned: bool) -> None:
         """Set or clear the cordon."""
-        self._claimer.intake.cordoned = cordoned
+        self.claimer.intake.cordoned = cordoned
         self._notify_change()
 
     def set_pressure(self, *, under: bool) -> None:
         """Set whether the host is under resource pressure."""
-        self._claimer.intake.under_pressure = under
+        self.claimer.intake.under_pressure = under
         self._notify_change()
 
     def on_slots_opened(self) -> None:
@@ -44,23 +46,23 @@ class ClaimGate:
 
     def on_slot_freed(self) -> None:
         """Check for work after a slot becomes idle."""
-        self._claimer.slot_freed(skipping_lanes=self._listener.skipping_lanes)
-        if not self._claimer.has_backlog:
-            self._listener.resume_lanes()
+        self.claimer.slot_freed(skipping_lanes=self.listener.skipping_lanes)
+        if not self.claimer.has_backlog:
+            self.listener.resume_lanes()
 
     def use_spare_capacity(self) -> None:
         """Find work for idle slots while the listener is not watching all lanes.
 
         With a known backlog, claim directly. Otherwise restart the listener's wait, which costs Redis round trips.
         """
-        if not self._listener.skipping_lanes or self._claimer.new_run_capacity() <= 0:
+        if not self.listener.skipping_lanes or self.claimer.new_run_capacity() <= 0:
             return
-        if self._claimer.has_backlog:
-            self._claimer.notify_work()
+        if self.claimer.has_backlog:
+            self.claimer.notify_work()
         else:
-            self._listener.resume_lanes()
+            self.listener.resume_lanes()
 
     def _notify_change(self) -> None:
-        self._changed()
-        self._claimer.notify_work()
-        self._listener.restart_wait()
+        self.changed()
+        self.claimer.notify_work()
+        self.listener.restart_wait()

@@ -1,7 +1,7 @@
 """Record the attempts that a worker gives up without an outcome, as their recovery strategies allow."""
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import NamedTuple
 
 from oah.core.model.ids import ClaimToken, SessionId, WorkerId
@@ -27,25 +27,17 @@ class Returns(NamedTuple):
     unrecorded: Sequence[ExecutionResult]
 
 
+@dataclass(frozen=True, slots=True)
 class ReturnRecorder:
     """Writes released and orphaned attempts on the settler's thread. Methods raise `Unavailable`."""
 
-    def __init__(
-        self,
-        table: LeaseTable,
-        service: SettleRuns,
-        *,
-        recover: RecoverOwners,
-        store: Store,
-        worker_id: WorkerId,
-        drains_for_rollout: Callable[[], bool],
-    ) -> None:
-        self._table = table
-        self._service = service
-        self._recover = recover
-        self._store = store
-        self._worker_id = worker_id
-        self._drains_for_rollout = drains_for_rollout
+    table: LeaseTable
+    service: SettleRuns
+    _: KW_ONLY
+    recover: RecoverOwners
+    store: Store
+    worker_id: WorkerId
+    drains_for_rollout: Callable[[], bool]
 
     def release(self, items: Sequence[ReleasedAttempt]) -> Returns:
         """Return runs to the queue, or end those whose strategy forbids another attempt. Every release passes here."""
@@ -56,7 +48,7 @@ class ReturnRecorder:
         unrecorded: list[ExecutionResult] = []
         for item in items:
             owner = owners.get(item.fence.session_id)
-            if owner is not None and repeats.limits_repeats(strategy := self._recover.find_strategy(owner)):
+            if owner is not None and repeats.limits_repeats(strategy := self.recover.find_strategy(owner)):
                 decision = repeats.decide(strategy, item.progress)
                 if not isinstance(decision, Requeue):
                     if not self._refuse_release(item, owner, decision):
@@ -65,24 +57,24 @@ class ReturnRecorder:
                 if item.progress.permits_input:
                     unsent.add(item.fence)
             causes[item.fence] = item.cause
-        replies = self._service.release(list(causes), causes, unsent) if causes else []
+        replies = self.service.release(list(causes), causes, unsent) if causes else []
         released = dict(zip(causes, map(self._route_released, replies), strict=True))
         return Returns(released, unrecorded)
 
     def _refuse_release(self, item: ReleasedAttempt, owner: OwnerRow, decision: Fail | Quarantine) -> bool:
         """End the run. Return False if a concurrent liveness mark has changed the owner row."""
-        done = self._recover.refuse_repeat(
-            owner, decision, cause=item.cause, refused_calls=item.refused_calls, by=self._worker_id
+        done = self.recover.refuse_repeat(
+            owner, decision, cause=item.cause, refused_calls=item.refused_calls, by=self.worker_id
         )
         if not done.applied and done.error is None:
             return False
-        self._table.drop(item.fence.session_id, item.fence.token)
+        self.table.drop(item.fence.session_id, item.fence.token)
         return True
 
     def _route_released(self, after: RunTransitionResult) -> RunTransitionResult:
         """Reserve a run that a rollout interrupted for restarted workers. A suspect keeps its class."""
         requeued = after.status is RunStatus.QUEUED and after.waiting not in (None, ReadyClass.SUSPECT)
-        return replace(after, waiting=ReadyClass.RESUME) if requeued and self._drains_for_rollout() else after
+        return replace(after, waiting=ReadyClass.RESUME) if requeued and self.drains_for_rollout() else after
 
     def recover_orphans(self, items: Sequence[OrphanedAttempt]) -> Returns:
         """Recover this worker's orphaned runs immediately, since their process trees are verified empty.
@@ -95,14 +87,14 @@ class ReturnRecorder:
         for reason in sorted({item.reason for item in items}):
             sessions = {item.fence.session_id for item in items if item.reason == reason}
             chosen = [row for row in rows if row.session_id in sessions]
-            done = self._recover(chosen, cause=reason, by=self._worker_id)
+            done = self.recover(chosen, cause=reason, by=self.worker_id)
             refused |= {each.owner.session_id for each in done if not each.applied and each.error is None}
         again = {row.session_id for row in self._load_owned_rows({s: tokens[s] for s in refused})} if refused else set()
         for item in items:
             if item.fence.session_id not in again:
-                self._table.drop(item.fence.session_id, item.fence.token)
+                self.table.drop(item.fence.session_id, item.fence.token)
         return Returns({}, [item for item in items if item.fence.session_id in again])
 
     def _load_owned_rows(self, tokens: Mapping[SessionId, ClaimToken]) -> list[OwnerRow]:
         """Return the owner rows that still have these claim tokens."""
-        return [row for row in self._store.owners.get_owners(list(tokens)) if row.token == tokens[row.session_id]]
+        return [row for row in self.store.owners.get_owners(list(tokens)) if row.token == tokens[row.session_id]]

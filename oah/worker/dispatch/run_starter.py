@@ -6,6 +6,7 @@ If the start transaction's result is uncertain, nothing is released until it has
 import logging
 import threading
 from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass
 
 from oah.core.model.ids import SessionId, WorkerId
 from oah.core.model.runs.run import ReadyClass
@@ -34,25 +35,17 @@ log = logging.getLogger(__name__)
 type StartedCallback = Callable[[Sequence[tuple[SessionId, int]]], None]
 
 
+@dataclass(frozen=True, slots=True)
 class RunResumer:
     """Resumes waiting runs from the claimer's thread."""
 
-    def __init__(
-        self,
-        table: LeaseTable,
-        slots: Slots,
-        waiting: WaitingRuns,
-        *,
-        store: Store,
-        telemetry: Telemetry,
-        worker_id: WorkerId,
-    ) -> None:
-        self._store = store
-        self._telemetry = telemetry
-        self._worker_id = worker_id
-        self._table = table
-        self._slots = slots
-        self._waiting = waiting
+    table: LeaseTable
+    slots: Slots
+    waiting: WaitingRuns
+    _: KW_ONLY
+    store: Store
+    telemetry: Telemetry
+    worker_id: WorkerId
 
     def __call__(self, claimed: Sequence[ClaimedSession], started: StartedCallback) -> tuple[list[FreeRequest], bool]:
         """Resume claimed runs. Return the sessions to park again and whether SQL responded.
@@ -60,12 +53,12 @@ class RunResumer:
         After a SQL failure, the sessions stay claimable so that the resume is retried. `started` receives the resume
         events.
         """
-        fences = [self._table.get_resuming_fence(claim.session_id, claim.token) for claim in claimed]
+        fences = [self.table.get_resuming_fence(claim.session_id, claim.token) for claim in claimed]
         # Another thread may have ended a run since it was claimed. That thread also frees the session.
         claimed = [claim for claim, fence in zip(claimed, fences, strict=True) if fence is not None]
-        waits = [(fence, self._waiting.get_step_number(fence.session_id)) for fence in fences if fence is not None]
+        waits = [(fence, self.waiting.get_step_number(fence.session_id)) for fence in fences if fence is not None]
         try:
-            replies = self._store.questions.resume_answered(self._worker_id, waits)
+            replies = self.store.questions.resume_answered(self.worker_id, waits)
         except (InDoubt, Unavailable) as error:
             log.warning("cannot resume answered runs; will retry: %s", error)
             return [
@@ -81,19 +74,19 @@ class RunResumer:
         self, claim: ClaimedSession, fence: RunFence, resumed: ResumedAnswer, started: StartedCallback
     ) -> bool:
         """Give a resumed run a slot, unless it is being ended. Always returns True."""
-        assignment, suspended = self._waiting.take(claim.session_id) or (None, None)
+        assignment, suspended = self.waiting.take(claim.session_id) or (None, None)
         if assignment is None or assignment.fence != fence:
             return True  # another thread is ending the run
         run = assignment.started.run
-        if self._table.set_running(fence, suspect=is_suspect(run.recovery_attempts, run.recovery)) is None:
+        if self.table.set_running(fence, suspect=is_suspect(run.recovery_attempts, run.recovery)) is None:
             assignment.stop(LeaseLost())
         if suspended is None:  # the turn is still running and only needs its slot back
-            self._slots.reclaim(assignment)
+            self.slots.reclaim(assignment)
         else:
             suspended.answer = resumed.answer or None  # empty if answered at the terminal
             suspended.refusal_reason = resumed.reason
-            self._telemetry.count("oah_questions_total", kind=suspended.question.kind.value, outcome="answered")
-            self._slots.assign(assignment)
+            self.telemetry.count("oah_questions_total", kind=suspended.question.kind.value, outcome="answered")
+            self.slots.assign(assignment)
         if resumed.event_number:
             started([(claim.session_id, resumed.event_number)])
         return True

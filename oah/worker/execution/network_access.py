@@ -9,7 +9,7 @@ the worker. The proxy then knows each connection's session from its socket.
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 
 from oah.core.model.sessions.session import Session
 from oah.core.options import DELEGATED, INHERITED_HOSTS
@@ -43,25 +43,17 @@ class Networks:
         return replace(self, agent=agent, setup=replace(self.setup, refusals=earlier.refusals))
 
 
+@dataclass(frozen=True, slots=True)
 class NetworkAccess:
     """Computes the allowed hosts of each attempt. Called from slot threads."""
 
-    def __init__(
-        self,
-        start_proxy: Callable[[], Proxy],
-        *,
-        api_url: Callable[[], str | None],
-        has_private_networks: bool,
-        nats_url: str | None,
-        profile: Callable[[str], ProfileRules],
-        store: Store,
-    ) -> None:
-        self._api_url = api_url
-        self._has_private_networks = has_private_networks
-        self._nats_url = nats_url
-        self._profile = profile
-        self._store = store
-        self._start_proxy = start_proxy
+    start_proxy: Callable[[], Proxy]
+    _: KW_ONLY
+    api_url: Callable[[], str | None]
+    has_private_networks: bool
+    nats_url: str | None
+    profile: Callable[[str], ProfileRules]
+    store: Store
 
     def restrict(self, started: StartedRun, proxied: ProxiedEnvironment) -> Networks | None:
         """Return the attempt's networks, or None if no list applies.
@@ -71,12 +63,12 @@ class NetworkAccess:
             Unavailable: If a list cannot be read.
         """
         session = started.session
-        if self._profile(session.lane.profile).home is None:  # The profile starts no program.
+        if self.profile(session.lane.profile).home is None:  # The profile starts no program.
             return None
         inherited = self._inherit(session, self._read_workspace_list(started))
         if (own := session.options.get("allowed_hosts")) is None and inherited.agent is None:
             return None
-        if not self._has_private_networks:
+        if not self.has_private_networks:
             raise AgentError(
                 "the session has allowed_hosts, but this worker cannot create a network namespace",
                 code="hosts_unenforceable",
@@ -84,7 +76,7 @@ class NetworkAccess:
             )
         limits = inherited.narrowed(own, self._read_setup_hosts(session))
         listed = hosts.expand(limits.agent or ())
-        services = {hosts.find_endpoint(url) for url in (self._api_url(), self._nats_url)}
+        services = {hosts.find_endpoint(url) for url in (self.api_url(), self.nats_url)}
         # The stored option `INHERITED_HOSTS` shows that a parent limited the list. It is needed because the parent may
         # be unknown: a fork has no link to it, and retention may have deleted it.
         # A lead's child has only variables that the lead's creator chose.
@@ -92,7 +84,7 @@ class NetworkAccess:
         is_chosen_freely = not is_limited and INHERITED_HOSTS not in session.options
         services.add(self._find_provider(session, proxied, listed, is_chosen_freely=is_chosen_freely))
         implied = frozenset(filter(None, services))
-        agent = SessionNetwork(session.id, self._start_proxy(), listed | implied)
+        agent = SessionNetwork(session.id, self.start_proxy(), listed | implied)
         setup_hosts = tuple(limits.setup or ())
         setup = replace(agent, endpoints=hosts.expand(setup_hosts) | implied)
         return Networks(agent=agent, agent_hosts=tuple(limits.agent or ()), setup=setup, setup_hosts=setup_hosts)
@@ -100,10 +92,10 @@ class NetworkAccess:
     def _read_workspace_list(self, started: StartedRun) -> Hosts:
         if not started.workspace_has_host_list:
             return None
-        return self._store.access.get_workspace(started.session.workspace_id).allowed_hosts
+        return self.store.access.get_workspace(started.session.workspace_id).allowed_hosts
 
     def _inherit(self, session: Session, workspace_list: Hosts) -> HostLimits:
-        store, limits = self._store, HostLimits(workspace_list, workspace_list)
+        store, limits = self.store, HostLimits(workspace_list, workspace_list)
         # Retention may have deleted an ancestor. The session's own list was derived from that ancestor's list.
         with suppress(NotFound):
             while session.parent_run_id is not None:
@@ -113,7 +105,7 @@ class NetworkAccess:
         return limits
 
     def _read_setup_hosts(self, session: Session) -> Sequence[str]:
-        repository = read_repository(self._store.repositories, session)
+        repository = read_repository(self.store.repositories, session)
         return () if repository is None else repository.setup_hosts
 
     def _find_provider(
@@ -124,7 +116,7 @@ class NetworkAccess:
         A session must not use its base URL to get around a list that it inherited. Unless `is_chosen_freely`, the
         provider must therefore be the profile's default or be on the list. Raises AgentError `hosts_forbidden`.
         """
-        rules = self._profile(session.lane.profile).provider
+        rules = self.profile(session.lane.profile).provider
         if rules is None or proxied.has_bound_provider:
             return None
         own = resolve_provider(rules, {})

@@ -150,8 +150,8 @@ class SessionStorageRepository(Repository):
             rows = connection.execute(remembered).all()
             is_remembered = exists().where(_VERDICT_IS_CURRENT)
             ids = connection.scalars(select(sessions.c.id).where(*conditions, ~is_remembered)).all()
-        for page in batched(rows, _PAGE_ROWS):
-            yield from decode_readable(_remembered_from_row, page)
+        for chunk in batched(rows, _PAGE_ROWS):
+            yield from decode_readable(_remembered_from_row, chunk)
         ids = sorted(set(ids).difference(row.id for row in rows))
         for batch in batched(ids, _PAGE_ROWS):
             with self._database.read() as connection:
