@@ -54,6 +54,6 @@ def install_routes(app: FastAPI, routers: Sequence[APIRouter], version: str) -> 
     """Install all routes, the documentation and the console."""
     # Routes are tried in order, and `include_router` would match each request twice.
     ordered = sorted(routers, key=lambda router: router not in BUSIEST)
-    app.router.routes = [route for router in ordered for route in router.routes]
+    app.router.routes = [*router.routes for router in ordered]
     install_docs(app, routers, version)
     install_console(app)

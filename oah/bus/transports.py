@@ -54,7 +54,7 @@ def open_transport(url: str, limits: StreamLimits = DEFAULT_STREAM_LIMITS) -> Bu
 def list_setup_commands(url: str, streams: Iterable[str]) -> list[str]:
     """Return the commands that create these streams on the broker, if it needs any. Raises InvalidRequest."""
     with closing(open_transport(url)) as transport:
-        return [command for stream in streams for command in transport.setup_commands(stream)]
+        return [*transport.setup_commands(stream) for stream in streams]
 
 
 def _describe_fault(url: str, scheme: str) -> str:

@@ -57,7 +57,7 @@ def _flatten(_ctx: click.Context, _param: click.Parameter, lists: Any) -> tuple[
 
 
 def _add_global_options(command: click.Command, group: str | None) -> None:
-    taken = {name for param in command.params for name in param.opts}
+    taken = {*param.opts for param in command.params}
     if isinstance(command, ServeCommand):
         options = [env_file_option(), platform_env_option()]
     elif "--env" in taken and group not in _ENV_FILE_GROUPS:

@@ -94,7 +94,7 @@ class GroupCommit[ItemT, ResultT]:
             return batch
 
     def _commit_batch(self, batch: Sequence[_PendingCall[ItemT, ResultT]]) -> None:
-        answers = self._commit([member for call in batch for member in call.members])
+        answers = self._commit([*call.members for call in batch])
         start = 0
         for call in batch:
             call.answers = list(answers[start : start + len(call.members)])

@@ -68,7 +68,7 @@ def find_lost_work(trees: Trees, moves: Moves, lead_files: str, current: str) ->
     rewritten = reverted.conflicts - trees.list_kept(moves.fork, lead_files, current)
     lost = touched.keys() - remains - (reverted.conflicts - rewritten)
     uncommitted = trees.compare(moves.start, lead_files)
-    shelved = {path for tree in moves.shelved for path in trees.list_entries(tree)}
+    shelved = {*trees.list_entries(tree) for tree in moves.shelved}
     # A reset leaves untracked files alone, so one that is neither in a stash nor in a commit was deleted.
     untracked = {path for path, (old, _) in uncommitted.items() if not old}.difference(shelved)
     is_moved = bool(moves.stashes) or moves.fork != moves.start

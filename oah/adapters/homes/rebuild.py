@@ -100,7 +100,7 @@ class Rebuild:
         parts = self._read_parts(tree, directory)
         lost_parts = [reference for reference in tree.manifest if reference not in parts]
         lost_checkout = [reference for reference in lost_parts if is_from_checkout(Chunk.decode(reference).pack)]
-        stored = [node for part in parts.values() for node in part]
+        stored = [*part for part in parts.values()]
         damaged = self._find_damaged_chunks(stored)
         self._substitutes.search_neighbours(directory, {chunk.digest for chunk in damaged})
         unfound = (chunk for chunk in damaged if self._substitutes.find(chunk.digest) is None)

@@ -266,7 +266,7 @@ class BlobSetupCache:
         with contextlib.ExitStack() as stack:
             scratch = {tree: stack.enter_context(staging(self._roots[tree])) / "setup" for tree in entry.snapshot.trees}
             self._unpack(entry, unpacked, scratch)
-            renames = [each for tree in scratch for each in self._plan_renames(entry, tree, scratch[tree], moves)]
+            renames = [*self._plan_renames(entry, tree, scratch[tree], moves) for tree in scratch]
             added = os.listdir(overlay.locate_root(scratch[WORK]))
             self.tools.raise_if_stopped()
             self._outdate_builds(name, entry)

@@ -10,4 +10,4 @@ lazy from oah.adapters.proxy.server import ProxyServer
 
 def start_proxy(office: TicketOffice, profiles: Iterable[Profile] = (), prices: ModelPrices | None = None) -> Proxy:
     """Start serving on a free loopback port. Raises AgentError `proxy_failed`."""
-    return ProxyServer(office, {name for each in profiles if each.proxy for name in each.proxy.ca_variables}, prices)
+    return ProxyServer(office, {*each.proxy.ca_variables for each in profiles if each.proxy}, prices)

@@ -319,7 +319,7 @@ class Supervisor:
         work = ServedWork(
             pools=tuple(pools),
             paths=tuple(sorted(set(map(self._key_cache.get_path, served)))),
-            repositories=tuple(sorted({path for each in served.values() for path in each.repositories})),
+            repositories=tuple(sorted({*each.repositories for each in served.values()})),
         )
         if refresh or work != self._work:
             self._assign(work)

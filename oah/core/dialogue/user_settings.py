@@ -50,7 +50,7 @@ def parse_json_settings(text: str, *, source: str, home: str, root: str, endpoin
         listed = permissions.get(kind) or []
         if not isinstance(listed, list) or not all(isinstance(rule, str) for rule in listed):
             raise InvalidRequest(f"{source}: permissions.{kind} must be a list of strings", hint=_HINT)
-        rules[kind] = [each for rule in listed for each in _anchor(rule.strip(), home=home, root=root)]
+        rules[kind] = [*_anchor(rule.strip(), home=home, root=root) for rule in listed]
     other = [f"permissions.{key}" for key in permissions if key not in ("deny", "ask")]
     model = {MODEL_VARIABLE: name} if (name := get_text(document, "model")) else {}
     return JsonSettings(

@@ -34,4 +34,4 @@ def visible_text(markdown: str, literal_tags: frozenset[str] = frozenset()) -> s
 
 def prose_lines(markdown: str, literal_tags: frozenset[str] = frozenset()) -> list[str]:
     """Return the visible lines outside code blocks and quotes."""
-    return [line for each in read_visible(markdown, literal_tags).paragraphs for line in each.splitlines()]
+    return [*each.splitlines() for each in read_visible(markdown, literal_tags).paragraphs]

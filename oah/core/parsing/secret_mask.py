@@ -86,7 +86,7 @@ class SecretMask:
                     exact.add(form)
         forms = exact | tokens
         self._short = [form for form in forms if len(form) < FRAGMENT_BYTES]
-        fragments = {fragment for token in tokens for fragment in _windows(token, FRAGMENT_BYTES)}
+        fragments = {*_windows(token, FRAGMENT_BYTES) for token in tokens}
         zeros = set(filter(_ZEROS.fullmatch, fragments))
         whole = (exact - tokens) | {token for token in tokens if any(each in token for each in zeros)}
         self._long = [form for form in whole if len(form) >= FRAGMENT_BYTES]

@@ -103,7 +103,7 @@ class RecomputeCaps:
         groups = [ALL, *(group_for_workspace(w.workspace_id) for w in limits.workspaces)]
         groups += [cap.group for cap in limits.groups if cap.group.kind is GroupKind.PROFILE]
         counted = dict(zip(groups, self.broker.list_active_sessions(groups), strict=True))
-        all_sessions = sorted({session for sessions in counted.values() for session in sessions})
+        all_sessions = sorted({*sessions for sessions in counted.values()})
         owned = {row.session_id for row in self.store.owners.get_owners(all_sessions)} if all_sessions else set()
         missing = {group: frozenset(sessions) - owned for group, sessions in counted.items() if sessions}
         dropped: set[SessionId] = set()

@@ -90,7 +90,7 @@ class Orphans:
         deployment, registrations = self.store.read_deployment(), self.registrations.read()
         homes = self._list(HOMES_ROOT, "ses_")
         runs = {root: self._list(root, "run_").sizes for root in RUN_ROOTS}
-        run_ids = sorted({name for sizes in runs.values() for name in sizes})
+        run_ids = sorted({*sizes for sizes in runs.values()})
         unknown_runs = set(self.store.find_unknown_runs(run_ids))
         unknown = set(self.store.find_unknown_sessions(list(homes.sizes)))
         stored = len(homes.sizes) + len(run_ids)
@@ -169,7 +169,7 @@ class Orphans:
 
         Call this only if the store has neither this deployment's registration nor any of its sessions.
         """
-        run_ids = sorted({name for root in RUN_ROOTS for name in self._list(root, "run_").sizes})
+        run_ids = sorted({*self._list(root, "run_").sizes for root in RUN_ROOTS})
         known = len(run_ids) - len(list(self.store.find_unknown_runs(run_ids)))
         stored = unknown_sessions + len(run_ids)
         return (

@@ -155,7 +155,7 @@ class RetentionPruner:
             return len(found.ids), found.mark
         list(self.blobs.map_requests(self.blobs.delete, found.blobs))
         # No row references the recordings of lost attempts or the results of retried ones.
-        self._delete_below([prefix for run_id in found.ids for prefix in run_blob_prefixes(run_id)])
+        self._delete_below([*run_blob_prefixes(run_id) for run_id in found.ids])
         return self.store.prune_runs(found.ids, age), found.mark
 
     def _delete_below(self, prefixes: Sequence[str]) -> None:

@@ -184,7 +184,7 @@ class PoolGauges:
         before, self._shown = self._shown, set()
         for view in views:
             self._export_pool(view)
-        workers = [worker for view in views for worker in view.workers]
+        workers = [*view.workers for view in views]
         for run_class, waits in compute_class_waits(workers, ()).items():
             for label, value in (("0.5", waits.p50), ("0.95", waits.p95)):
                 if value is not None:

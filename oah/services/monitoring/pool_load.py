@@ -80,7 +80,7 @@ class _Sample:
 
     def pools(self) -> set[str]:
         waiting = {depth.lane.pool for depth in self.ready if depth.sessions}
-        staffed = {pool for worker in self.workers for pool in worker.served_pools}
+        staffed = {*worker.served_pools for worker in self.workers}
         return waiting | {lane.pool for lane in self.runs} | staffed
 
 

@@ -115,7 +115,7 @@ def build_queue_snapshot(
     counts = counted.counts
     workers = [worker for worker in reports if worker.state is not WorkerState.STOPPING]
     local_workers = [worker for worker in workers if worker.id in local]
-    served = {lane for worker in workers if not (worker.cordoned or worker.draining) for lane in worker.lanes}
+    served = {*worker.lanes for worker in workers if not (worker.cordoned or worker.draining)}
     schedulable = [depth for depth in stats.ready if depth.lane in served]
     ready = sum(depth.sessions for depth in stats.ready)
     schedulable_count = sum(depth.sessions for depth in schedulable)

@@ -47,6 +47,6 @@ class TraceExporter:
         traces = (
             build_spans(each, sample_ratio=self.sample_ratio, follow_parent=self.follow_parent) for each in histories
         )
-        self.sink.send([span for trace in traces for span in trace])
+        self.sink.send([*trace for trace in traces])
         self._cursor = cursor
         return timedelta(0) if len(histories) == self.batch_size else None

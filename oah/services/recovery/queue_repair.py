@@ -181,7 +181,7 @@ class QueueRepair:
         return epoch
 
     def _sessions_with_faults(self, page: ScanPage, *faults: Fault) -> list[SessionId]:
-        return sorted({name for fault in faults for name in page.faults.get(fault, ())})
+        return sorted({*page.faults.get(fault, ()) for fault in faults})
 
     def _scan(self, epoch: EpochId, where: _Position, limit: int, again: _ScanResult | None = None) -> _ScanResult:
         match where.part:
@@ -280,7 +280,7 @@ def _classify_ready_entry(session: QueuedSession | None, *, known: bool) -> Faul
 
 
 def _faulty_session_ids(found: _ScanResult) -> list[SessionId]:
-    return sorted({name for session_ids in found.faults.values() for name in session_ids})
+    return sorted({*session_ids for session_ids in found.faults.values()})
 
 
 def _after(where: _Position) -> SessionId | None:

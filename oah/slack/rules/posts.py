@@ -79,7 +79,7 @@ def tag_refusal(timestamp: str) -> str:
 
 def list_own_tags(messages: Sequence[Message], app: App) -> list[str]:
     """Return the tags of the bridge's posts. Another app could copy them."""
-    return [tag for each in messages if each.bot == app.bot for tag in each.tags]
+    return [*each.tags for each in messages if each.bot == app.bot]
 
 
 def find_question_before(messages: Sequence[Message], mention: Message, app: App) -> tuple[Message, str, int] | None:

@@ -90,8 +90,8 @@ class _Renderer:
     def render_attachment(self, attachment: Document) -> str:
         """Render an app's attachment, a forwarded message or a pasted table."""
         self.files += map(_read_file, _list_parts(attachment, "files"))
-        messages = [part for each in _list_parts(attachment, "message_blocks") for part in _list_parts(each, "message")]
-        blocks = [block for each in (attachment, *messages) for block in _list_parts(each, "blocks")]
+        messages = [*_list_parts(each, "message") for each in _list_parts(attachment, "message_blocks")]
+        blocks = [*_list_parts(each, "blocks") for each in (attachment, *messages)]
         fields = _list_parts(attachment, "fields")
         parts = [
             _read_string(attachment, "pretext"),

@@ -167,7 +167,7 @@ class ProcResourceMonitor:
         while not stopping.wait(pause):
             started = time.thread_time()
             with self._lock:
-                accounts = [account for each in self._accounts.values() for account in each.values()]
+                accounts = [*each.values() for each in self._accounts.values()]
                 urgent = bool(self._meters) or any(account.limits != UNLIMITED for account in accounts)
             if accounts and (urgent or time.monotonic() >= idle_due):
                 idle_due = time.monotonic() + IDLE_SAMPLE_SECONDS

@@ -39,7 +39,7 @@ class TranscriptSource:
             return []
         signals += self._read_subagents(signals)
         extra_files = self._files.find(self._rules.extra_files, self.ref)
-        signals = [signal for file in extra_files for signal in self._read(file)] + signals
+        signals = [*self._read(file) for file in extra_files] + signals
         return [self._with_turn_cost(signal, self._transcript) for signal in signals]
 
     def _follow_move(self) -> None:

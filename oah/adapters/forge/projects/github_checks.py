@@ -39,7 +39,7 @@ def list_jobs(api: ProjectApi, revision: str) -> list[Check]:
     api.memory.without_checks.discard(key)  # If Actions are refused too, the next poll tries both again.
     runs = api.pages("actions/runs", within="workflow_runs", head_sha=api.get(f"{commit}/status")["sha"])
     latest = {(each["workflow_id"], each["event"]): each for each in sorted(runs, key=lambda each: int(each["id"]))}
-    checks = [check for run in latest.values() for check in _list_workflow_jobs(api, run)]
+    checks = [*_list_workflow_jobs(api, run) for run in latest.values()]
     api.memory.without_checks.add(key)
     return checks
 

@@ -87,7 +87,7 @@ def _find_landings(shell: CloneShell, branches: Branches, tip: str, published: s
     """Map each published commit to the first new commit of the base branch that has all of its changes, if any."""
     log = shell.run('log --first-parent -m --reverse "$1" "^$2"', branches.base, tip)
     upstream, landings = _parse_log(log), {}
-    changed_upstream = {path for each in upstream for path in each.files}
+    changed_upstream = {*each.files for each in upstream}
     for commit in published:
         changes = branches.list_changes(branches.history(commit))
         if not any(changed_upstream & each.files.keys() for each in changes):

@@ -131,7 +131,7 @@ class Tree:
     @property
     def packs(self) -> set[str]:
         """The packs that a restore needs."""
-        return {pack for packs in self.manifest.values() for pack in packs}
+        return {*packs for packs in self.manifest.values()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +167,7 @@ class Snapshot:
     @property
     def packs(self) -> set[str]:
         """The packs that a restore needs."""
-        return {pack for tree in self.trees.values() for pack in tree.packs}
+        return {*tree.packs for tree in self.trees.values()}
 
     def encode(self) -> bytes:
         """Serialize as JSON."""

@@ -173,7 +173,7 @@ def select_overdue_sessions(longer_than: timedelta, *, stopped: bool) -> Select[
 
 
 def _find_sessions_to_sweep(connection: Connection, limit: int) -> list[SessionId]:
-    found = {each for statement in _build_sweep_queries(limit) for each in connection.execute(statement).scalars()}
+    found = {*connection.execute(statement).scalars() for statement in _build_sweep_queries(limit)}
     return [SessionId(each) for each in sorted(found)[:limit]]
 
 

@@ -172,7 +172,7 @@ def _cancel_trees(transaction: Transaction, roots: ColumnElement[bool], *, by: s
     covered = _find_covered(transaction.hot, [reply.run.id for reply in replies])
     for run_id in covered.keys() - stopped:  # The run has ended, but its messages must cause no further wake.
         transitions.request_stop(transaction, run_id, by=by, reason=StopReason.CANCEL)
-    if live := [run_id for each in covered.values() for run_id in each]:
+    if live := [*each for each in covered.values()]:
         selected = in_values(transaction.connection, runs.c.id, live)
         descendants += _cancel(transaction, selected, by=by, reason=StopReason.PARENT)
         descendants += _cancel_descendants(transaction, live)

@@ -43,4 +43,4 @@ def list_anchoring_runs(connection: Connection, run_ids: Collection[str]) -> set
     query = select(SELECT_LAST_COMPLETED.scalar_subquery(), _SELECT_FIRST.scalar_subquery()).select_from(sessions)
     is_keyed = (sessions.c.caller_key.is_not(None), sessions.c.state == "open")
     rows = connection.execute(query.where(sessions.c.id.in_(owners), *is_keyed))
-    return {each for row in rows for each in row}.intersection(run_ids)
+    return {*row for row in rows}.intersection(run_ids)

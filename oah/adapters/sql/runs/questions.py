@@ -49,7 +49,7 @@ class QuestionRepository(StepRepository):
             return []
         with self._hot_transaction(each.fence.session_id for each in questions) as transaction:
             batches = _split_at_repeats(questions, lambda each: each.fence.run_id)
-            return [recorded for batch in batches for recorded in self._record_questions(transaction, batch)]
+            return [*self._record_questions(transaction, batch) for batch in batches]
 
     def _record_questions(self, transaction: HotTransaction, requests: Sequence[NewQuestion]) -> list[RecordedQuestion]:
         opened = _open_questions(transaction, requests)
@@ -119,7 +119,7 @@ class QuestionRepository(StepRepository):
             return []
         with self._hot_transaction(fence.session_id for fence, _ in waits) as transaction:
             batches = _split_at_repeats(waits, lambda wait: wait[0].run_id)
-            return [answer for batch in batches for answer in self._resume_answered(transaction, worker_id, batch)]
+            return [*self._resume_answered(transaction, worker_id, batch) for batch in batches]
 
     def _resume_answered(
         self, transaction: HotTransaction, worker_id: WorkerId, waits: Sequence[tuple[RunFence, int]]

@@ -81,7 +81,7 @@ class SqliteSubmit:
 
     def lock_for_submit(self, sessions: Sequence[str]) -> Callable[[], dict[str, SubmitSession]]:
         """Read the sessions with their counters and workspace limits."""
-        rows = [row for session in sessions for row in self._cursor.execute(SESSION, (session,)).fetchall()]
+        rows = [*self._cursor.execute(SESSION, (session,)).fetchall() for session in sessions]
         return lambda: {row[0]: submit_session_from_row(row) for row in rows}
 
     def reserve_keys(self, keys: Sequence[IdempotencyKeyRow]) -> dict[tuple[str, str], IdempotencyKeyRow]:

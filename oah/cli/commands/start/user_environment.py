@@ -304,12 +304,12 @@ class UserEnvironmentReader:
         return [str(git_dir.parent if git_dir.name == ".git" else git_dir), str(root), str(directory)]
 
     def _list_links(self, root: Path, layout: SettingsLayout, *, trusts_subagents: bool) -> dict[str, str]:
-        paths = [each for pattern in _LINKED[layout.format] for each in root.glob(pattern)]
+        paths = [*root.glob(pattern) for pattern in _LINKED[layout.format]]
         named = {pattern.partition("/")[0] for pattern in _LINKED[layout.format]}
         others = (
             each for each in root.glob("[!.]*") if each.name not in named and not _NOT_LINKED.fullmatch(each.name)
         )
-        paths += [file for directory in others for file in directory.glob("*.md")]
+        paths += [*directory.glob("*.md") for directory in others]
         subagents = _list_files(root / "agents", _SUBAGENT_SUFFIXES[layout.format])
         paths += [each for each in subagents if self._accept_subagent(each, is_trusted=trusts_subagents)]
         return {str(path.relative_to(root)): str(path) for path in sorted(paths)}

@@ -174,8 +174,8 @@ def _read_permission_lists(
     read_by_agent += [] if in_worktree else project  # A worktree may lack either file, or have an older version.
     overridden, blocks = select_overridden(user.allow if loaded else [], level, str(checkout) if checkout else None)
     rules: dict[str, object] = {
-        "deny": [rule for each in (user, *project) for rule in each.deny],
-        "ask": [rule for each in (user, *project) for rule in each.ask] + overridden,
+        "deny": [*each.deny for each in (user, *project)],
+        "ask": [*each.ask for each in (user, *project)] + overridden,
         "blockReadsOutsideWorkingDirectories": blocks,
         "defaultMode": "default" if user.default_mode not in ("", "auto") else None,
     }

@@ -122,7 +122,7 @@ def describe_item(item: Json, *, ended: bool) -> Json | None:
         "status": outcome if ended else "in_progress",
         "rawInput": given,
         "rawOutput": item.get("aggregatedOutput") or item.get("result") or item.get("error"),
-        "content": [diff for change in changes for diff in _list_diffs(get_object(change))],
+        "content": [*_list_diffs(get_object(change)) for change in changes],
         "locations": [{"path": path} for change in changes if (path := get_text(change, "kind", "move_path"))],
     }
 

@@ -112,7 +112,7 @@ def _trim_dangling_calls(
     ]
     keep = end
     while True:
-        answered = {name for offset, _, answers in found if offset < keep for name in answers}
+        answered = {*answers for offset, _, answers in found if offset < keep}
         dangling = [offset for offset, calls, _ in found if offset < keep and calls - answered]
         if not dangling:
             break

@@ -27,7 +27,7 @@ def select_actors(by_actor: Mapping[str, ByAgent], text: str) -> Mapping[str, By
 
 def sum_actors(by_actor: Mapping[str, ByAgent]) -> dict[str, Usage]:
     """Return the totals of several actors for each agent."""
-    agents = sorted({agent for each in by_actor.values() for agent in each})
+    agents = sorted({*each for each in by_actor.values()})
     return {agent: sum_usage([each[agent] for each in by_actor.values() if agent in each]) for agent in agents}
 
 

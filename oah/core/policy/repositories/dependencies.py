@@ -38,7 +38,7 @@ def find_proxy_address(path: str, added: Iterable[str], *, proxy: str, user_valu
     """
     own_port = proxy.rpartition(":")[2]
     is_lock = any(fnmatchcase(posixpath.basename(path), name) for name in _PINNING_NAMES)
-    user_ports = {port for value in user_values for port in _list_ports(value)}
+    user_ports = {*_list_ports(value) for value in user_values}
     for address in added:
         if any(port == own_port or (is_lock and port not in user_ports) for port in _list_ports(address)):
             return address

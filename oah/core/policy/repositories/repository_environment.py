@@ -65,7 +65,7 @@ def resolve_environment(
     sessions = {DEFAULTS: defaults, STORED: {"env": stored_env}, WATCH: watch}
     settings = {each.name: each for each in _list_candidates(stored, file, sessions) if _is_set(each)}
     values = {name: each.value for name, each in settings.items()}
-    overridden = {name for each in sessions.values() for name in each.get("env", {})}
+    overridden = {*each.get("env", {}) for each in sessions.values()}
     repository = replace(
         stored,
         setup=values.get("setup"),

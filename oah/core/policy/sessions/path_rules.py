@@ -113,7 +113,7 @@ def _find_depths(pattern: _Segments | None, path: _Segments) -> set[int]:
         return set() if pattern is None else {0}
     remaining, depths = {pattern}, set()
     for depth, name in enumerate(path, start=1):
-        remaining = {rest for each in remaining if each for rest in _advance(each, name)}
+        remaining = {*_advance(each, name) for each in remaining if each}
         if () in remaining:
             depths.add(depth)
     return depths
@@ -146,7 +146,7 @@ def _consume(pattern: _Segments, path: _Segments) -> set[_Segments]:
     """
     remaining = {pattern}
     for name in path:
-        remaining = {rest for each in remaining for rest in _advance(each, name)}
+        remaining = {*_advance(each, name) for each in remaining}
     return remaining
 
 

@@ -71,7 +71,7 @@ def choose_beside(sizes: Mapping[str, int], kept: Collection[str], *, excess: in
 
     `sizes` has the size of each entry, without those below it. Returns None if the kept paths alone are too large.
     """
-    protected = {parent for path in kept for parent in _list_prefixes(path)}
+    protected = {*_list_prefixes(path) for path in kept}
     units: Counter[str] = Counter()
     for path, size in sizes.items():
         if path not in protected:

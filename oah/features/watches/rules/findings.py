@@ -97,7 +97,7 @@ def count_unfixed(item: Item, fixed: Collection[int]) -> int:
     answered = {each.discussion for each in item.comments if each.discussion and not requests.read_own_key(each)}
     on_lines = sum(not (each.is_resolved or each.discussion in answered) for each in list_open(item, fixed))
     listings = (each.partition("indings:\n\n")[2] for each in _list_summaries(item))
-    return on_lines + len({found for listing in listings for found in _LISTED_FINDING.findall(listing)})
+    return on_lines + len({*_LISTED_FINDING.findall(listing) for listing in listings})
 
 
 def has_review(item: Item) -> bool:
@@ -125,7 +125,7 @@ def digest_changes(diffs: Sequence[FileDiff] | None) -> str | None:
     """
     parts: list[object] = []
     for file in sorted(diffs or (), key=lambda each: each.path):
-        lines = [line for hunk in _read_hunks(file.hunks) for line in hunk]
+        lines = [*hunk for hunk in _read_hunks(file.hunks)]
         if not lines:
             return None
         # The unchanged lines are included, because the same line can be wrong in another place.

@@ -57,7 +57,7 @@ class Pin:
     def gather(self, directories: list[str], mount_points: list[str]) -> None:
         """Move the directories into the root, and create the mount points that the sandbox needs there."""
         self._lock_mutex()
-        parents = sorted({each for path in (*directories, *mount_points) for each in self._list_parents(path)})
+        parents = sorted({*self._list_parents(path) for path in (*directories, *mount_points)})
         try:
             for parent in parents:
                 _open_parent(parent)
