@@ -45,15 +45,9 @@ def declare_feature_duties(resources: ProcessResources, rules: ControllerConfig)
 
 def build_feature_components(resources: ProcessResources) -> list[Component]:
     """Build the features' loops that run in every controller."""
-    components: list[Component] = []
-    if resources.settings.bus.in_controller:
-        components += build_relay(resources)
-    return components
+    return [*build_relay(resources)] if resources.settings.bus.in_controller else []
 
 
 def list_maintenance(store: Store) -> list[FeatureMaintenance]:
     """List the features that take part in erasure, retention, restarts or the list of problems."""
-    return [
-        ScheduleMaintenance(store),
-        BusMaintenance(store),
-    ]
+    return [ScheduleMaintenance(store), BusMaintenance(store)]

@@ -92,7 +92,7 @@ class Worker(ThreadComponent):
     def follow_pools(self) -> None:
         """Apply a change of `served_pools`: claim from the current pools, and release the sessions of removed pools."""
         self.capacity.shares.set_lanes(self._context.serving.all_lanes)
-        self.dispatch.gate.on_lanes_changed()
+        self.dispatch.gate.notify_change()
         self.control.release_removed_pools()
 
     def _prepare(self) -> None:

@@ -20,11 +20,11 @@ class BusMaintenance(FeatureMaintenance):
 
     @override
     def erase_sessions(self, session_ids: Collection[SessionId], *, before: datetime) -> None:
-        self.store.open(BusRepository).erase_route_requests(session_ids, before=before)
+        self.store.open(BusRepository).eraser.erase_route_requests(session_ids, before=before)
 
     @override
     def erase_runs(self, run_ids: Collection[RunId]) -> None:
-        self.store.open(BusRepository).erase_run_requests(run_ids)
+        self.store.open(BusRepository).eraser.erase_run_requests(run_ids)
 
     @override
     def follow_restart(self, run_id: RunId, repeated: RunId) -> None:

@@ -29,20 +29,12 @@ class ClaimGate:
     def cordon(self, *, cordoned: bool) -> None:
         """Set or clear the cordon."""
         self.claimer.intake.cordoned = cordoned
-        self._notify_change()
+        self.notify_change()
 
     def set_pressure(self, *, under: bool) -> None:
         """Set whether the host is under resource pressure."""
         self.claimer.intake.under_pressure = under
-        self._notify_change()
-
-    def on_slots_opened(self) -> None:
-        """Check for work after slots are opened."""
-        self._notify_change()
-
-    def on_lanes_changed(self) -> None:
-        """Listen to the worker's current lanes."""
-        self._notify_change()
+        self.notify_change()
 
     def on_slot_freed(self) -> None:
         """Check for work after a slot becomes idle."""
@@ -62,7 +54,8 @@ class ClaimGate:
         else:
             self.listener.resume_lanes()
 
-    def _notify_change(self) -> None:
+    def notify_change(self) -> None:
+        """Check for work again, after a change of the slots, the lanes or the intake."""
         self.changed()
         self.claimer.notify_work()
         self.listener.restart_wait()

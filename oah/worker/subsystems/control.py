@@ -228,7 +228,7 @@ class Control:
             unsaved=unsaved,
             is_accepting=lambda: shared.intake.accepting and not must_leave(),
             is_leaving=lambda: shared.intake.cordoned or must_leave(),
-            on_change=self._dispatch.gate.on_lanes_changed,
+            on_change=self._dispatch.gate.notify_change,
         )
         shared.signals.assignment_ended.connect(lambda _: retirement.record_activity())
         return retirement

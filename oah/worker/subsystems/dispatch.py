@@ -209,7 +209,7 @@ class Dispatch:
         signals = self._shared.signals
         signals.work_ready.connect(self.claimer.notify_work)
         signals.slot_freed.connect(self.gate.on_slot_freed, balancer.mark_changed)
-        signals.slots_opened.connect(self.gate.on_slots_opened)
+        signals.slots_opened.connect(self.gate.notify_change)
         signals.capacity_checked.connect(balancer.mark_changed)
         signals.pressure_changed.connect(self._update_pressure)
         signals.agent_closed.connect(self.evictor.on_agent_closed)

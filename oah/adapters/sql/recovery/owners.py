@@ -1,7 +1,7 @@
 """Read owner rows, which record the worker that owns each session and its last liveness mark."""
 
 from collections.abc import Collection, Iterable, Sequence
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
 from sqlalchemy import Connection, Select, and_, select
@@ -89,11 +89,6 @@ def is_cancellation(stop_reason: str | None) -> bool:
         TimeoutReason.from_stop_reason(None if stop_reason is None else decode_or(StopReason, stop_reason, None))
         is None
     )
-
-
-def parse_seen_at(text: str) -> datetime:
-    """Parse an owner row's `seen_at` without losing precision."""
-    return datetime.fromisoformat(text)
 
 
 def read_count(record: object, name: str) -> int:

@@ -42,7 +42,7 @@ _REQUESTS = select(_inbox).where(_inbox.c.kind == MessageKind.REQUEST)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestEraser:
-    """Erases requests. `BusStore` documents the methods."""
+    """Erases requests."""
 
     database: BusDatabase
     relay_inbox: SqlInbox
@@ -50,12 +50,18 @@ class RequestEraser:
     runtime_inbox: SqlInbox
 
     def erase_route_requests(self, session_ids: Collection[SessionId], *, before: datetime) -> None:
+        """Erase the requests that these sessions' routes had received by a time, unless another session runs them.
+
+        That includes rejected and waiting requests. An erased request stays known without its content, and its
+        response becomes `erased`.
+        """
         with self.database.read() as connection:
             query = self._select_route_requests(connection, session_ids)
         if query is not None:
             self._erase_all(query.where(_inbox.c.created_at <= to_microseconds(before)))
 
     def erase_run_requests(self, run_ids: Collection[RunId]) -> None:
+        """Erase the requests that have started these runs."""
         with self.database.read() as connection:
             documents = connection.scalars(select(runs.c.metadata).where(self.database.among(runs.c.id, run_ids)))
             named = [decode_description(each).get(REQUEST_ID_KEY) for each in documents]

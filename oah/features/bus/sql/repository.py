@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
-from datetime import datetime, timedelta
+from datetime import timedelta
 from functools import cached_property
 from typing import Any
 
@@ -94,7 +94,8 @@ class BusRepository:
         return self.inbox(AGENTS)
 
     @cached_property
-    def _eraser(self) -> RequestEraser:
+    def eraser(self) -> RequestEraser:
+        """Erases the bus's copies of a session's content."""
         return RequestEraser(
             database=self._bus,
             relay_inbox=self.inbox(RELAY),
@@ -278,18 +279,6 @@ class BusRepository:
         inbox = bus_tables.inbox
         with self._bus.locked(AGENTS) as (connection, _):
             connection.execute(update(inbox).filter_by(owner=AGENTS, target=run_id).where(OPEN).values(target=repeated))
-
-    def erase_route_requests(self, session_ids: Collection[SessionId], *, before: datetime) -> None:
-        """Erase the requests that these sessions' routes had received by a time, unless another session runs them.
-
-        That includes rejected and waiting requests. An erased request stays known without its content, and its
-        response becomes `erased`.
-        """
-        self._eraser.erase_route_requests(session_ids, before=before)
-
-    def erase_run_requests(self, run_ids: Collection[RunId]) -> None:
-        """Erase the requests that have started these runs."""
-        self._eraser.erase_run_requests(run_ids)
 
     def status(self, workspace: str | None, *, history: bool = True) -> BusStatus:
         """Count unfinished messages and, with `history`, recently finished ones."""

@@ -23,7 +23,7 @@ HINT = "use five fields, or six with seconds first: */5 9-17 * * MON-FRI"
 
 
 class CronSimTimes:
-    """Stateless, thread-safe implementation of the `CronTimes` port."""
+    """Computes the fire times of cron expressions. It is stateless and thread-safe."""
 
     def validate(self, cron: str, timezone: str) -> None:
         """Validate an expression and time zone. Raises InvalidRequest `invalid_cron` or `unknown_timezone`."""
