@@ -1,11 +1,15 @@
 """Connect the optional features to the processes. No other module of the base imports a feature.
 
-The imports are lazy, so that a controller loads no routes and a worker loads no feature.
+The routes load lazily, because a controller needs none. A worker does not import this module.
 """
 
 lazy from fastapi import APIRouter
 
 from oah.controller.config import ControllerConfig
+from oah.features.bus.maintenance import BusMaintenance
+from oah.features.schedules.duties import declare_schedule_duties
+from oah.features.schedules.maintenance import ScheduleMaintenance
+from oah.features.watches.duties import declare_watch_duties
 from oah.ports.features import FeatureMaintenance
 from oah.ports.store.store import Store
 from oah.resources.process import ProcessResources
@@ -13,14 +17,10 @@ from oah.runtime.component import Component
 from oah.runtime.duties import Duty
 lazy from oah.api.all_routes import BASE_ROUTERS
 lazy from oah.features.bus import routes as bus
-lazy from oah.features.bus.maintenance import BusMaintenance
 lazy from oah.features.bus.process import build_relay
 lazy from oah.features.changes import routes as changes
 lazy from oah.features.schedules import routes as schedules
-lazy from oah.features.schedules.duties import declare_schedule_duties
-lazy from oah.features.schedules.maintenance import ScheduleMaintenance
 lazy from oah.features.watches import routes as watches
-lazy from oah.features.watches.duties import declare_watch_duties
 
 
 def list_routers() -> list[APIRouter]:

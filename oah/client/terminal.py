@@ -10,7 +10,6 @@ Frames are `Snapshot`, `Output` or `Note` objects from `oah.core.dialogue.frames
 
 from collections.abc import Iterator
 from contextlib import ExitStack
-from types import TracebackType
 
 import httpx
 lazy from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidProxy, InvalidStatus
@@ -121,9 +120,7 @@ class Terminal:
     def __enter__(self) -> Terminal:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def close(self) -> None:

@@ -19,6 +19,7 @@ from typing import Any
 from oah.adapters.agents.host.pidfd import open_pidfd
 from oah.cli.preloader.messages import send
 lazy from oah.adapters.agents.profiles import read_catalogue
+lazy from oah.bootstrap.features import list_routers
 
 _LOADED_LATE = (
     "anyio._backends._asyncio",
@@ -35,13 +36,14 @@ _CHECK_MILLISECONDS = 60_000
 
 
 def preload(modules: Iterable[str]) -> None:
-    """Import modules and cache the built-in profiles. The forks then share this memory."""
+    """Import modules and all routes, and cache the built-in profiles. The forks then share this memory."""
     gc.disable()
     for name in modules:
         importlib.import_module(name)
     for name in _LOADED_LATE:
         with suppress(ImportError):  # Their names depend on the libraries' versions.
             importlib.import_module(name)
+    list_routers()
     read_catalogue()
     gc.freeze()
 

@@ -6,7 +6,6 @@ Each child has its own process session, so Ctrl-C reaches only the supervisor. C
 
 import contextlib
 import os
-import signal
 import subprocess
 import sys
 import threading
@@ -15,6 +14,7 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from signal import Signals
 from typing import IO, Protocol
 
 LAST_LINES = 40
@@ -136,7 +136,7 @@ class SupervisedProcess:
         with contextlib.suppress(BrokenPipeError), open(self._lifeline, "wb", closefd=False) as pipe:
             pipe.write(data)
 
-    def signal(self, number: signal.Signals) -> None:
+    def signal(self, number: Signals) -> None:
         """Signal the process but not its group, because agents are shut down separately."""
         if self._process is not None and self._process.poll() is None:
             with contextlib.suppress(ProcessLookupError):
