@@ -20,14 +20,16 @@ BOUNDS = {
         adapters/agents/terminal/matching adapters/agents/terminal/secret_filter adapters/agents/tool_guard
     """,
     "fnmatch does not backtrack.": """
-        files/operations core/parsing/git_glob core/policy/providers/choice core/policy/changes/requests
+        files/operations core/parsing/git_glob core/policy/providers/choice features/changes/rules/requests
         core/policy/repositories/variables core/policy/repositories/dependencies
         core/policy/repositories/sensitive_files core/policy/repositories/repository_environment
         core/policy/delegation/merges core/policy/delegation/inheritance core/policy/sessions/path_rules
         core/policy/delegation/workplace
         adapters/agents/drivers/settings_keys adapters/homes/snapshots/scan adapters/homes/repairs
     """,
-    "The expression has at most 200 characters, and the search ends after 50 years.": "adapters/cron/times",
+    "The expression has at most 200 characters, and the search ends after 50 years.": """
+        features/schedules/services/cron_times
+    """,
     "The text is cut, and its nesting is limited.": """
         core/parsing/markdown/incoming core/parsing/markdown/outgoing core/parsing/markdown/writer
     """,
@@ -39,9 +41,9 @@ BOUNDS = {
         core/dialogue/user_extensions core/dialogue/user_settings core/dialogue/transcripts/resume_rules
     """,
     "The pattern is one of OAH's own, or consists of escaped text.": """
-        core/parsing/toml_file core/parsing/ci_log core/parsing/secret_mask core/policy/watches/prompts
+        core/parsing/toml_file core/parsing/ci_log core/parsing/secret_mask features/watches/rules/prompts
         adapters/agents/drivers/marker adapters/forge/projects/gitea adapters/git/transport adapters/git/tree_reader
-        adapters/homes/snapshots/overlay adapters/rocketmq/url core/dialogue/transcripts/relocation
+        adapters/homes/snapshots/overlay bus/brokers/rocketmq/url core/dialogue/transcripts/relocation
     """,
 }
 _PATTERN_CALL = re.compile(r"re\.(compile|search|match|fullmatch|sub|subn|findall|finditer|split)")

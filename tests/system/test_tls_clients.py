@@ -43,7 +43,7 @@ CLIENT_LIBRARIES = (
 )
 WITHOUT_PYTHONS_TLS = {
     "adapters/embedded": "It connects to a Unix socket.",
-    "adapters/rocketmq": "gRPC has its own TLS library, which the broker's contract tests with the same CA.",
+    "bus/brokers/rocketmq": "gRPC has its own TLS library, which the broker's contract tests with the same CA.",
     "adapters/rq": "It gets its connection from adapters/redis.",
     "adapters/websocket": "A worker's endpoint has no TLS.",
     "bootstrap": "It passes on the gateway's context.",
@@ -104,13 +104,13 @@ def redis_bus(address, ca):
         bus.inspect("stream")
 
 
-@client("adapters/nats/url.py", greeting=NATS_GREETING)
+@client("bus/brokers/nats/url.py", greeting=NATS_GREETING)
 def nats_with_a_file(address, ca):
     with closing(open_transport(f"tls://{address}?ca={ca}")) as bus:
         bus.inspect("stream")
 
 
-@client("adapters/nats/bus.py", greeting=NATS_GREETING)
+@client("bus/brokers/nats/bus.py", greeting=NATS_GREETING)
 def nats_whose_server_demands_tls(address, ca):
     with closing(open_transport(f"nats://{address}")) as bus:
         bus.inspect("stream")

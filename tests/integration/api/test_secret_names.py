@@ -21,7 +21,11 @@ TOKEN = "ghp_" + "dummy1" * 6
 URL = "https://git.example.test/shop.git"
 TAKE_A_VALUE = {"/v1/webhooks", "/v1/webhooks/{webhook_id}"}
 """A webhook's `secret` is the signing secret itself."""
-PARSE_NEW_INPUT = {"services/bus/agent_runtime.py", "services/delegation/key_tools.py"}
+PARSE_NEW_INPUT = {
+    "features/bus/services/agent_runtime.py",
+    "cli/commands/work/run_batch.py",
+    "services/delegation/key_tools.py",
+}
 
 
 @pytest.fixture

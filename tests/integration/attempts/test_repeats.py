@@ -47,6 +47,7 @@ CAUSES = {
     "attempt.py:_exit ReleasedAttempt ending.error.code if ending.error else 'released'": "failed_start",
     "attempt.py:_explain self._release 'blobs_unavailable'": "failed_start",
     "attempt.py:_release ReleasedAttempt cause": "drain",
+    "return_recorder.py:recover_orphans self.recover reason": "lost_host",  # It passes on the reasons above.
     "predecessors.py:_recover_silent self.recover 'worker_restarted'": "kill",
     "recover.py:recover_dead_workers self 'worker_restarted'": "kill",
     "orphans.py:_check self.recover 'worker_lost'": "kill",
@@ -82,7 +83,7 @@ def list_causes():
             for call in (each for each in ast.walk(function) if isinstance(each, ast.Call)):
                 name = ast.unparse(call.func)
                 causes = [each.value for each in call.keywords if each.arg == "cause"]
-                if name in ENDINGS and path.name != "settler.py":
+                if name in ENDINGS:
                     causes = call.args[-1:]
                 elif not (name in RECOVERIES and causes):
                     continue
@@ -95,16 +96,16 @@ def test_every_cause_and_strategy_is_classified():
     assert set(STRATEGIES) == set(RecoveryStrategy)
 
 
-def test_only_the_settler_and_a_sleep_release_a_run_in_sql():
+def test_only_the_return_recorder_and_a_sleep_release_a_run_in_sql():
     callers = {
         source.name(path)
         for path in source.files(".py", under=source.PACKAGE)
         if re.search(
-            r"attempts\.release\(|_service\.release\(|release_attempt\(|StartReason\.RELEASED, ", path.read_text()
+            r"attempts\.release\(|service\.release\(|release_attempt\(|StartReason\.RELEASED, ", path.read_text()
         )
     }
     assert callers == {
-        "oah/worker/dispatch/settler.py",
+        "oah/worker/dispatch/return_recorder.py",
         "oah/services/dispatch/settle.py",
         "oah/adapters/sql/runs/attempts.py",
         "oah/adapters/sql/runs/questions.py",

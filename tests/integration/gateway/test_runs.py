@@ -2,6 +2,7 @@
 
 import json
 import threading
+from dataclasses import replace
 from typing import Any, cast
 
 import pytest
@@ -88,19 +89,19 @@ def test_reply_to_other_session_is_attributed_to_run(gateway: Gateway, store_dri
     ]
 
 
-def test_client_dropped_during_auth_is_not_retained(gateway: Gateway, store_driver: StoreDriver) -> None:
+def test_client_dropped_during_auth_is_not_retained(monkeypatch, gateway: Gateway, store_driver: StoreDriver) -> None:
     """State recorded while the connection is slowly closing would leak."""
     hub = gateway.hub
     assert hub is not None
     requested, resumed = threading.Event(), threading.Event()
-    known = hub.auth.authenticate_key
+    known = type(hub.auth).authenticate_key
 
-    def slowly(options: Any) -> Any:
+    def slowly(auth: Any, options: Any) -> Any:
         requested.set()
         assert resumed.wait(20)
-        return known(options)
+        return known(auth, options)
 
-    hub.auth.authenticate_key = slowly  # type: ignore[method-assign]
+    monkeypatch.setattr(type(hub.auth), "authenticate_key", slowly)
     line = gateway.dial()
     line.info()
     line.say(b'CONNECT {"auth_token": "%b"}\r\nPING\r\n' % start_attempt(store_driver).encode())
@@ -223,8 +224,7 @@ def test_keys_are_revalidated_in_batches(
             return method
 
     assert gateway.hub is not None
-    access = gateway.hub.auth
-    access._store = Counted()  # type: ignore[assignment]
+    access = replace(gateway.hub.auth, store=Counted())
     assert access.find_revoked({*secrets, *runs, "oahk_none", "oahr.none.1.x"}) == {"oahk_none", "oahr.none.1.x"}
     assert sorted(requested) == ["get_active_fences", "get_keys_by_digest"]
     monkeypatch.setattr("oah.gateway.auth.KEY_BATCH_SIZE", 2)

@@ -24,13 +24,14 @@ class RepositoryDouble:
 
 
 class _OpenedDouble:
-    """A feature's repository whose methods are wrapped."""
+    """A feature's repository, or a part of it, whose methods are wrapped."""
 
     def __init__(self, inner: Any, wrap: Callable[[str, Any], Any]) -> None:
         self._inner, self._wrap = inner, wrap
 
     def __getattr__(self, name: str) -> Any:
-        return self._wrap(name, getattr(self._inner, name))
+        found = getattr(self._inner, name)
+        return self._wrap(name, found) if callable(found) else _OpenedDouble(found, self._wrap)
 
 
 def intercept(inner: Any, name: str, wrap: Callable[[str, Any], Any]) -> Any:
