@@ -41,7 +41,8 @@ def test_library_is_bound_to_a_minor_version_and_has_the_attributes(library):
 def test_adapters_read_no_other_private_attribute():
     """An attribute that no adapter defines or assigns belongs to a library."""
     defined, read = set(), set()
-    for path in (ROOT / "oah/adapters").rglob("*.py"):
+    folders = ("adapters", "bus/brokers", "bus/sql", "features/*/sql")
+    for path in (path for each in folders for path in ROOT.glob(f"oah/{each}/**/*.py")):
         for node in ast.walk(ast.parse(path.read_bytes())):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 defined.add(node.name)

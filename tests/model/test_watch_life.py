@@ -31,7 +31,10 @@ class Faults:
     def __init__(self, world, generator):
         self.world, self.random, self.enabled, self.counts = world, generator, False, Counter()
         world.forge.hook = self.around_request
-        parts = {name: self.wrap(getattr(world.store, name)) for name in ("watches", "watch_threads", "cancellations")}
+        parts = {
+            "open": lambda repository: self.wrap(world.store.open(repository)),
+            "cancellations": self.wrap(world.store.cancellations),
+        }
         self.store = SimpleNamespace(**vars(world.store) | parts)
 
     def around_request(self, phase, method, path):

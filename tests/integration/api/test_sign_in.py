@@ -331,7 +331,7 @@ def test_renewal_keeps_the_workspace(shared_api, tmp_path, monkeypatch):
     asked = []
     key = shared_api.secrets["runner"]
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    monkeypatch.setattr("oah.cli.commands.start.browser_login.fetch_key", lambda _, name: asked.append(name) or key)
+    monkeypatch.setattr("oah.cli.commands.start.login.fetch_key", lambda _, name: asked.append(name) or key)
     for arguments in ([shared_api.url, "--workspace", "lab"], []):
         assert CliRunner().invoke(oah, ["login", "--sso", *arguments]).exit_code == 0
     assert asked == ["lab", "lab"]

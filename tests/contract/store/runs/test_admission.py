@@ -145,8 +145,8 @@ WRITERS = ("insert_runs", "transitions.requeue", "_place_runs")
 def test_every_function_that_writes_to_a_queue_asks_the_admission():
     folder = source.PACKAGE / "adapters/sql"
     unadmitted, raw_inserts = set(), set()
-    for path in source.files(".py", under=folder):
-        name = path.relative_to(folder)
+    for path in source.PACKAGE.glob("**/sql/**/*.py"):
+        name = path.relative_to(folder, walk_up=True)
         if "INSERT INTO runs " in path.read_text():
             raw_inserts.add(str(name))
         for function in (each for each in ast.walk(source.tree(path)) if isinstance(each, ast.FunctionDef)):
