@@ -45,6 +45,7 @@ WITHOUT_PYTHONS_TLS = {
     "adapters/embedded": "It connects to a Unix socket.",
     "bus/brokers/rocketmq": "gRPC has its own TLS library, which the broker's contract tests with the same CA.",
     "adapters/rq": "It gets its connection from adapters/redis.",
+    "bus/brokers/redis.py": "It gets its connection from adapters/redis.",
     "adapters/websocket": "A worker's endpoint has no TLS.",
     "bootstrap": "It passes on the gateway's context.",
     "gateway": "It is a server.",
@@ -280,8 +281,7 @@ def list_importers(*libraries):
 
 
 def name_package(module):
-    parts = module.split("/")
-    return "/".join(parts[: 2 if parts[0] == "adapters" else 1])
+    return re.match(r"(adapters/|bus/brokers/)?[^/]+", module)[0]
 
 
 def test_every_client_in_the_code_is_tested():
