@@ -46,7 +46,7 @@ def build_controller(
         rules=rules,
         holder=resources.holder,
         decisions=resources.decisions,
-        count_scrapes=lambda: resources.telemetry.scrapes,
+        before_scrapes=resources.telemetry.before_scrapes,
         endpoint=endpoint,
         election=open_election(
             resources.settings, resources.clock, broker=resources.broker, mirror=resources.renewal_broker

@@ -38,8 +38,8 @@ class ControllerContext:
     rules: ControllerConfig
     holder: str
     decisions: DecisionLog
-    count_scrapes: Callable[[], int]
-    """Returns how often this process's metrics have been read."""
+    before_scrapes: Callable[[Callable[[], None]], None]
+    """Registers a function that is called before each read of this process's metrics."""
     endpoint: ProbeConfig | None = None
     election: Election | None = None
     """Election backend, or None to use the broker."""

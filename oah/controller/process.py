@@ -5,6 +5,7 @@ once.
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import asdict
 from datetime import timedelta
 from functools import partial
@@ -15,7 +16,7 @@ from oah.controller.queue_duties import RECOVERY, QueueDuties
 from oah.controller.rest import RESTING_DUTIES, Rest
 from oah.errors import EpochMismatch, OahError
 from oah.runtime.component import Component
-from oah.runtime.duties import Duty, DutyRunner, DutyThread
+from oah.runtime.duties import GAUGES, Duty, DutyRunner, DutyThread
 from oah.runtime.leadership import Leadership
 from oah.runtime.loop import Loop
 from oah.runtime.probe import ProbeServer
@@ -48,9 +49,7 @@ class _LeaderLoops:
             thread=RECOVERY,
             on_loss=lambda: context.telemetry.remove_gauge("oah_duty_delay_seconds"),
         )
-        self._rest = Rest(
-            context.store.activity, context.clock, count_scrapes=context.count_scrapes, on_wake=self._wake_all
-        )
+        self._rest = Rest(context.store.activity, context.clock, on_wake=self._wake_all)
         self._duties = [*self._insert_work_check(duties), measure_delays]
         self._runners = {
             thread: DutyRunner(
@@ -62,6 +61,7 @@ class _LeaderLoops:
             for thread in dict.fromkeys(each.thread for each in self._duties)
         }
         self._loops = {thread: self._create_loop(thread) for thread in self._runners}
+        context.before_scrapes(lambda: self._rest.prepare_scrape(is_leader=self.leadership.is_leader()))
 
     def components(self) -> list[Component]:
         """Return the loops, followed by leader election so that they are running before leadership is gained."""
@@ -105,7 +105,8 @@ class _LeaderLoops:
         if not self._queue.can_run(thread):
             return _REBUILD_POLL
         try:
-            return self._runners[thread]()
+            with self._rest.track_measuring() if thread == GAUGES else nullcontext():
+                return self._runners[thread]()
         except OahError as error:
             if thread == RECOVERY:  # The pass may not have reached the query for work.
                 self._rest.end()

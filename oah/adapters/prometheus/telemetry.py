@@ -8,7 +8,7 @@ runs.
 import itertools
 import math
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 from prometheus_client import Metric as MetricFamily
@@ -45,8 +45,7 @@ class PrometheusTelemetry:
     """`Telemetry` backed by one registry. `exposition` produces the `/metrics` response."""
 
     def __init__(self, *, process: str, version: str, metrics: Iterable[Metric] = METRICS) -> None:
-        self.scrapes = 0
-        """The number of calls of `exposition`."""
+        self._scrape_hooks: list[Callable[[], None]] = []
         self._registry = _Registry(auto_describe=False)
         self._lock = threading.Lock()
         self._definitions: dict[str, Metric] = {}
@@ -133,9 +132,14 @@ class PrometheusTelemetry:
             families[series.metric].add_sample(series.metric + series.suffix, labels, value)
         self._registry.totals = [family for family in families.values() if family.samples]
 
+    def before_scrapes(self, hook: Callable[[], None]) -> None:
+        """Register a function that `exposition` calls first. It may block while it updates metrics."""
+        self._scrape_hooks.append(hook)
+
     def exposition(self) -> tuple[bytes, str]:
         """Return the serialised metrics and their content type."""
-        self.scrapes += 1
+        for hook in self._scrape_hooks:
+            hook()
         return generate_latest(self._registry), CONTENT_TYPE
 
     def value(self, name: str, **labels: str) -> float | None:

@@ -27,7 +27,7 @@ _LOADED_LATE = (
     "encodings.idna",
     "stringprep",
     "uvicorn.lifespan.on",
-    "uvicorn.loops.auto",
+    "uvicorn.loops.uvloop",
     "uvicorn.protocols.http.h11_impl",
     "uvicorn.protocols.websockets.websockets_sansio_impl",
 )

@@ -31,8 +31,9 @@ class WakeRuns:
         """
         woken = self.store.questions.wake_runs(limit=_BATCH_SIZE, everyone=self.everyone)
         if woken:
-            self.broker.publish_event_hints(woken)
-            places, session_ids = SessionPlacement(self.store, self.broker), [session_id for session_id, _ in woken]
+            self.broker.publish_event_hints([(name, number) for *names, number in woken for name in names])
+            places = SessionPlacement(self.store, self.broker)
+            session_ids = [session_id for session_id, _, _ in woken]
             sessions = self.store.queues.get_queued_sessions(session_ids, epoch)
             places.put(epoch, [force_ready_if_unheld(each) for each in sessions])
             if empty := [each.session_id for each in sessions if each.ready_class is None]:  # They need no worker.

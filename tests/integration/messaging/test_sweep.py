@@ -23,7 +23,7 @@ def mail(store_driver: StoreDriver) -> AgentMail:
 
 
 def broker() -> Scripted:
-    return Scripted(enqueue=[[]], publish_event_hints=[None], notify_workers=[None])
+    return Scripted(enqueue=[[]], publish_event_hints=[None], notify_workers=[None], request_claims=[None])
 
 
 def tend(mail: AgentMail, redis: Scripted) -> tuple[AgentMessageSweep, DecisionLog]:

@@ -63,7 +63,7 @@ def test_unreadable_sleeping_run_does_not_keep_others_asleep(store_driver):
         [asked] = questions.record_questions([NewQuestion(fence, "key", "?", {}, timedelta(days=1))])
         questions.record_sleep(fence, asked.number, "")
     store_driver.behind.query("UPDATE runs SET recovery_state = 'unknown' WHERE id = 'bad'")
-    assert [session for session, _ in questions.wake_runs(limit=9, everyone=True)] == ["s2"]
+    assert [session for session, _, _ in questions.wake_runs(limit=9, everyone=True)] == ["s2"]
 
 
 def test_timestamp_beyond_the_year_9999_is_read_as_the_latest_one(store_driver):

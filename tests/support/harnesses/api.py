@@ -140,7 +140,8 @@ class Deployment:
         )
         [after] = self.store.attempts.settle([Settlement(self.fence(started), outcome)])
         assert after.applied
-        self.broker.publish_event_hints([(started.run.session_id, after.event_number)])
+        run = started.run
+        self.broker.publish_event_hints([(run.session_id, after.event_number), (run.id, after.event_number)])
 
     def work(self, session_id: str, **more: Any) -> RunId:
         """Start and settle one run."""

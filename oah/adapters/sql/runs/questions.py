@@ -165,7 +165,7 @@ class QuestionRepository(StepRepository):
             queue_state = transaction.read_queue_state(fence.session_id)
         return build_write_result(queue_state, applied=True, status=status, number=event)
 
-    def wake_runs(self, *, limit: int, everyone: bool = False) -> list[tuple[SessionId, int]]:
+    def wake_runs(self, *, limit: int, everyone: bool = False) -> list[tuple[SessionId, RunId, int]]:
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             due = connection.execute(sleep.select_due(everyone=everyone).limit(limit)).all()
@@ -176,7 +176,7 @@ class QuestionRepository(StepRepository):
             for row in due:
                 with skip_unreadable():  # The run and its session's holds are decoded before the first write.
                     if number := sleep.wake(transaction, RunId(row.id), everyone=everyone):
-                        woken.append((SessionId(row.session_id), number))
+                        woken.append((SessionId(row.session_id), RunId(row.id), number))
         return woken
 
     def list_tied_workers(self) -> set[WorkerId]:

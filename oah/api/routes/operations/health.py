@@ -69,5 +69,6 @@ def _describe_not_ready(checks: dict[str, str], *, stopping: bool) -> str:
 @router.get("/metrics", **returns_media("text/plain"))
 async def get_metrics(api_state: ApiStateDep) -> Response:
     """Get this process's metrics in Prometheus format."""
-    body, content_type = api_state.context.exposition()
+    # An embedded leader may first renew its gauges. All request threads may be busy.
+    body, content_type = await asyncio.to_thread(api_state.context.exposition)
     return Response(body, media_type=content_type)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Protocol
 
-from oah.core.model.ids import SessionId, WorkerId
+from oah.core.model.ids import RunId, SessionId, WorkerId
 from oah.core.model.runs.run import Step
 from oah.ports.store.runs.steps import RunCaller
 from oah.ports.store.types import RunFence, RunTransitionResult
@@ -97,11 +97,11 @@ class QuestionStore(Protocol):
         """
         ...
 
-    def wake_runs(self, *, limit: int, everyone: bool = False) -> list[tuple[SessionId, int]]:
+    def wake_runs(self, *, limit: int, everyone: bool = False) -> list[tuple[SessionId, RunId, int]]:
         """Queue sleeping runs that have an answer, and end those that are stopped or past their deadline.
 
-        With `everyone`, sleeping runs without an answer are queued too. Returns the affected sessions with their latest
-        event numbers.
+        With `everyone`, sleeping runs without an answer are queued too. Returns the session, the ID and the latest
+        event number of each affected run.
         """
         ...
 

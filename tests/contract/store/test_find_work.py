@@ -26,6 +26,7 @@ KINDS = {
     "schedules, paused": ({"next_at": NOW, "paused": True}, {"next_at": NOW}),
     "sessions": ({"state": "open"}, {"state": "open", "unsettled": 1}),
 }
+FOUND_AS = {"messages": "mailboxes", "webhook_deliveries": "jobs", "breakers": "runs", "sessions": "agent_messages"}
 
 
 def add_row(store, table_name, text, values):
@@ -44,16 +45,16 @@ def test_only_unfinished_or_due_rows_are_work(store_driver, kind):
     store, table = store_driver.store, kind.partition(",")[0]
     finished, unfinished = KINDS[kind]
     add_row(store, table, "first", finished)
-    assert not store.activity.has_work(within=MINUTE)
+    assert not store.activity.find_work(within=MINUTE)
     add_row(store, table, "second", unfinished)
-    assert store.activity.has_work(within=MINUTE)
+    assert store.activity.find_work(within=MINUTE) == {FOUND_AS.get(table, table)}
 
 
 def test_run_is_work_until_it_ends(store_driver):
-    has_work = store_driver.store.activity.has_work
+    find_work = store_driver.store.activity.find_work
     store_driver.submit()
-    assert has_work(within=MINUTE)
+    assert find_work(within=MINUTE) == {"runs"}
     started = store_driver.start()
-    assert has_work(within=MINUTE)
+    assert find_work(within=MINUTE) == {"runs"}
     store_driver.settle(started, keep=True)
-    assert not has_work(within=MINUTE)
+    assert not find_work(within=MINUTE)
