@@ -64,7 +64,8 @@ class Shape:
             return []
         names = [name for name in stored if name not in self.keys and is_restriction(name)]
         for name, part in self.parts.items():
-            names += (f"{name}.{each}" for each in part.list_unknown_restrictions(stored.get(name)))
+            if name in stored:
+                names += (f"{name}.{each}" for each in part.list_unknown_restrictions(stored[name]))
         return names
 
 

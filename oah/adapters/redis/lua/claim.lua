@@ -28,7 +28,7 @@ end
 local function take_resumed()
   for _, s in ipairs(list_called()) do
     if s.pending ~= 'resume' then
-      if not resumes_only then table.insert(queue_of(s.pending or s.class or 'interactive').parked, s) end
+      if not resumes_only then add_parked(queue_of(s.pending or s.class or 'interactive'), s) end
     elseif #taken < want and idle > 0 then
       take(s)
     else

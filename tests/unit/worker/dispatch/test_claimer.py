@@ -1,5 +1,6 @@
 """Tests for claiming and releasing sessions, including warm and weighted agents."""
 
+import threading
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
@@ -261,6 +262,26 @@ def test_slots_are_kept_for_a_heavy_run_and_then_lent() -> None:
     pool.resize(8)
     claimer.slot_freed(skipping_lanes=False)
     assert claimer.pending() == 0
+
+
+@pytest.mark.parametrize(("more_left", "want"), [(True, 2), (False, 1)])
+def test_only_a_backlog_makes_the_next_claim_wait_for_a_short_run(more_left: bool, want: int, monkeypatch) -> None:
+    monkeypatch.setattr("oah.worker.dispatch.claimer.STRAGGLER_SECONDS", 30)
+    redis = Scripted(claim=[replace(NOTHING, more_left=more_left)])
+    of = context(ScriptedStore(), redis)
+    may_end = threading.Event()
+    pool = Slots(2, execute=lambda assignment: may_end.wait(), freed=lambda: None, crashed=lambda error: None)
+    table = LeaseTable(lease=of.rules.lease, margin=of.rules.margin)
+    claimer = build(Claimer, replace(of, rules=replace(of.rules, slots=2)), table, pool, wake=lambda: None)
+    claimer.step()
+    pool.start()
+    pool.assign(SimpleNamespace(fence=None))
+    if more_left:
+        threading.Timer(0.05, may_end.set).start()
+    claimer.step()
+    may_end.set()
+    pool.resize(0)
+    assert [args[1].want for name, args, _ in redis.calls if name == "claim"] == [2, want]
 
 
 def test_backlog_beyond_capacity_is_reported() -> None:

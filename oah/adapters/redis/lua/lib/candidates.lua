@@ -1,5 +1,6 @@
 -- Find the sessions that a claim may take, with the arguments of claim.lua. A *queue* has the candidates of one class:
 -- `lanes` that may have ready sessions, and the worker's `parked` sessions with work. Both lists shrink during a claim.
+-- The parked sessions are in *groups* with the same lane, workspace and priority, each in the order of age.
 -- uses: transitions
 
 local limits = {}
@@ -63,15 +64,26 @@ local function first_ready(lane, class, ws)
   return first[1], tonumber(first[2] or nil)
 end
 
--- Return whether a parked session may start a run. If a cap prevents that, its lane is woken when the cap has room.
-local function may_start(s, class)
-  if is_capped(s.ws) then
-    cap_out(s.lane, class, s.ws)
+local function priority_of(s) return tonumber(s.priority or 0) or 0 end
+
+local function add_parked(queue, s)
+  local name = s.lane .. ' ' .. s.ws .. ' ' .. (s.priority or '')
+  if not queue.groups[name] then
+    queue.groups[name] = {lane = s.lane, ws = s.ws, priority = priority_of(s)}
+    table.insert(queue.parked, queue.groups[name])
+  end
+  table.insert(queue.groups[name], s)
+end
+
+-- Return whether a group may start a run. If a cap prevents that, its lane is woken when the cap has room.
+local function may_start(group, class)
+  if is_capped(group.ws) then
+    cap_out(group.lane, class, group.ws)
     return false
   end
-  if full(s.lane) then
-    wait_for_cap(s.lane)
+  if full(group.lane) then
+    wait_for_cap(group.lane)
     return false
   end
-  return not is_barred(s.lane, class, s.ws)
+  return not is_barred(group.lane, class, group.ws)
 end

@@ -19,15 +19,10 @@ local function next_turn(queue)
     local lead = lead_of(field, ws)
     if not turn.ws or lead < turn.lead then turn.ws, turn.lead = ws, lead end
   end
-  local is_open = {} -- by group, because many parked sessions share a lane and a workspace
   for n = #queue.parked, 1, -1 do
-    local s = queue.parked[n]
-    local is_waiting = s.state == 'parked'
-    if is_waiting and is_open[s.group] == nil then
-      is_open[s.group] = may_start(s, queue.class)
-      if is_open[s.group] then consider(s.lane, s.ws) end
-    end
-    if not (is_waiting and is_open[s.group]) then table.remove(queue.parked, n) end
+    local group = queue.parked[n]
+    if group[1].state ~= 'parked' then table.remove(group, 1) end -- the previous turn has taken it
+    if group[1] and may_start(group, queue.class) then consider(group.lane, group.ws) else table.remove(queue.parked, n) end
   end
   for n = #queue.lanes, 1, -1 do
     local ws = first_in_ring(queue.lanes[n], queue.class)
@@ -61,15 +56,24 @@ local function charge_turn(queue, turn, lane)
   for _, each in ipairs(queue.lanes) do call('ZADD', key_ring(each, queue.class), 'XX', 'INCR', number(cost), ws) end
 end
 
-local function priority_of(s) return tonumber(s.priority or 0) or 0 end
+local function is_ahead(group, other)
+  if group.priority ~= other.priority then return group.priority > other.priority end
+  return group[1].ready_score < other[1].ready_score
+end
 
--- Return the workspace's first warm session. The list is in the order of age.
+-- Return the workspace's first warm session.
 local function first_warm(queue, ws)
   local first
-  for _, s in ipairs(queue.parked) do
-    if s.ws == ws and (not first or priority_of(s) > priority_of(first)) then first = s end
+  for _, group in ipairs(queue.parked) do
+    if group.ws == ws and (not first or is_ahead(group, first)) then first = group end
   end
-  return first
+  return first and first[1]
+end
+
+local function count_warm(queue)
+  local count = 0
+  for _, group in ipairs(queue.parked) do count = count + #group end
+  return count
 end
 
 -- Return the lane and the ID of the workspace's first ready session in any lane.
@@ -101,6 +105,6 @@ local function next_session(queue, ws)
   end
   if not warm or priority_of(warm) < priority_of(cold) then return cold end
   if priority_of(warm) > priority_of(cold) or warm.ready_score < tonumber(cold.score) then return warm end
-  if (tonumber(cold.overtaken or 0) or 0) >= MAX_OVERTAKES and #queue.parked < MAX_WAITING_WARM then return cold end
+  if (tonumber(cold.overtaken or 0) or 0) >= MAX_OVERTAKES and count_warm(queue) < MAX_WAITING_WARM then return cold end
   return warm, cold
 end

@@ -12,7 +12,7 @@ local queues, urgent = {}, {}
 
 local function queue_of(class)
   if not queues[class] then
-    queues[class] = {class = class, lanes = {}, parked = {}}
+    queues[class] = {class = class, lanes = {}, parked = {}, groups = {}}
     if not has_turns[class] then urgent[#urgent + 1] = queues[class] end
   end
   return queues[class]
@@ -25,7 +25,7 @@ local function close_queue(class)
   queue.lanes, queue.parked = {}, {}
 end
 
--- Remove the queue's lanes and parked sessions whose lane does not pass the test.
+-- Remove the queue's lanes and groups whose lane does not pass the test.
 local function narrow_queue(queue, is_kept)
   for n = #queue.lanes, 1, -1 do
     if not is_kept(queue.lanes[n]) then table.remove(queue.lanes, n) end
