@@ -33,6 +33,7 @@ def build_controller(
     endpoint: ProbeConfig | None,
     jobs: JobQueue,
     jobs_on_demand: bool = False,
+    upkeep_delay: timedelta = timedelta(0),
 ) -> Sequence[Component]:
     """Build the controller's components, including its job runners."""
     rules = build_controller_config(resources.settings, resources.recovery_overrides())
@@ -48,6 +49,7 @@ def build_controller(
         decisions=resources.decisions,
         before_scrapes=resources.telemetry.before_scrapes,
         endpoint=endpoint,
+        upkeep_delay=upkeep_delay,
         election=open_election(
             resources.settings, resources.clock, broker=resources.broker, mirror=resources.renewal_broker
         ),

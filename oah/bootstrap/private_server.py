@@ -19,6 +19,8 @@ lazy from oah.bootstrap.session_worker import SessionWorker
 
 _POLL = timedelta(milliseconds=10)
 _START_SECONDS = 120
+_UPKEEP_DELAY = timedelta(seconds=3)
+"""If a server starts for a prompt, its optional duties wait for this long, so as not to slow it down."""
 
 
 class EmbeddedServer:
@@ -27,13 +29,16 @@ class EmbeddedServer:
     The worker is built when it is first needed, because many commands only read the data.
     """
 
-    def __init__(self, settings: Settings, name: str, *, find_caller_keys: Callable[[str], CallerKeys | None]) -> None:
+    def __init__(
+        self, settings: Settings, name: str, *, find_caller_keys: Callable[[str], CallerKeys | None], has_prompt: bool
+    ) -> None:
         self._name = name
         self._starting = threading.Lock()
         self._find_caller_keys = find_caller_keys
         own_settings = settings.model_copy(update={"embedded_workers": 0, "breaker_seconds": 0})
         self._resources = open_resources(own_settings, process="api")
-        server, self._gate = build_api_service(self._resources, api_only=False)
+        upkeep_delay = _UPKEEP_DELAY if has_prompt else timedelta(0)
+        server, self._gate = build_api_service(self._resources, api_only=False, upkeep_delay=upkeep_delay)
         self._api = ComponentGroup([server, self._gate], clock=self._resources.clock)
         self._failure: OahError | None = None
         self._worker: ComponentGroup | None = None

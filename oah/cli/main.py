@@ -11,6 +11,7 @@ from typing import cast
 import click
 
 from oah import __version__
+from oah.cli.command_summaries import COMMAND_SUMMARIES
 from oah.cli.command_tree import LazyCommands
 from oah.cli.conventions import local_option
 from oah.cli.display.colour import choose_colour
@@ -24,16 +25,6 @@ from oah.runtime.run_variables import read_run_variables
 lazy from oah.cli.commands.start.private_server import start_for_command
 lazy from oah.client import Client
 
-COMMAND_GROUPS = {
-    "Get started": "exec session run console top secret repo up down doctor",
-    "Set up and track work": "agent apply change data login logout schedule usage",
-    "Messages and events": "mailbox message webhook slack bus gateway",
-    "Handle failures": "requeue recovery quarantine dead-letter job",
-    "Operate the fleet": "worker pool rollout queue pause resume pauses cap",
-    "Administer": "workspace key audit config db blobs api controller",
-}
-"""Sections of `oah --help`. Commands that are not listed appear under "Other"."""
-
 
 class Root(OneLineErrors, AdvisingGroup):
     """The `oah` command."""
@@ -45,13 +36,10 @@ class Root(OneLineErrors, AdvisingGroup):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands by task."""
-        summaries = {name: each.get_short_help_str() for name, each in self.commands.items() if not each.hidden}
-        width = max(map(len, summaries))
-        for title, names in {**COMMAND_GROUPS, "Other": " ".join(summaries)}.items():
+        width = max(len(name) for summaries in COMMAND_SUMMARIES.values() for name in summaries)
+        for title, summaries in COMMAND_SUMMARIES.items():
             with formatter.section(title):
-                formatter.write_dl(
-                    [(name.ljust(width), summaries.pop(name)) for name in names.split() if name in summaries]
-                )
+                formatter.write_dl([(name.ljust(width), summary) for name, summary in summaries.items()])
 
 
 @click.group(

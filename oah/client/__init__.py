@@ -11,8 +11,8 @@ from oah.client.own_run import OwnRun
 from oah.client.transport import ApiWarning
 from oah.client.webhooks import verify_webhook
 from oah.core import documents
-from oah.core.documents import events
 lazy from oah.client.async_client import AsyncClient  # Synchronous programs need no asyncio.
+lazy from oah.core.documents import events
 
 __all__ = [
     "ApiWarning",

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from oah.client.patience import TIMEOUT_MESSAGE, use_budget
 from oah.core import documents
-from oah.core.documents.events import AnyEvent
 from oah.errors import Conflict, InvalidRequest
+lazy from oah.core.documents.events import AnyEvent
 
 MAX_ASKS = 3
 """How often `on_question` is called for one question whose answers are not valid."""

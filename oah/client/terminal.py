@@ -19,9 +19,9 @@ from oah.client.encoding import Ref
 from oah.client.endpoint import is_loopback
 from oah.client.transport import Transport, error_from_response
 from oah.core import documents
-from oah.core.dialogue.frames import LONGEST_FRAME, SUBPROTOCOL, Frame, Note, decoded, encoded
 from oah.errors import InvalidRequest, Unavailable
 from oah.tls import create_client_context
+lazy from oah.core.dialogue.frames import LONGEST_FRAME, SUBPROTOCOL, Frame, Note, decoded, encoded
 
 OPEN_TIMEOUT_SECONDS = 10.0
 ABNORMAL_CLOSURE = 1006

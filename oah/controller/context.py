@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import timedelta
 
 from oah.controller.config import ControllerConfig
 from oah.ports.broker.protocol import Broker
@@ -43,3 +44,5 @@ class ControllerContext:
     endpoint: ProbeConfig | None = None
     election: Election | None = None
     """Election backend, or None to use the broker."""
+    upkeep_delay: timedelta = timedelta(0)
+    """The time after the start for which the optional duties wait."""

@@ -30,6 +30,7 @@ class _LeaderLoops:
     def __init__(self, context: ControllerContext, queue: QueueDuties, duties: Sequence[Duty]) -> None:
         self._context = context
         self._queue = queue
+        self._upkeep_from = context.clock.monotonic() + context.upkeep_delay.total_seconds()
         self.leadership = Leadership(
             context.election or context.broker,
             context.holder,
@@ -102,6 +103,8 @@ class _LeaderLoops:
             if thread == RECOVERY:
                 self._stand_by()
             return None
+        if not thread.is_essential and (seconds := self._upkeep_from - self._context.clock.monotonic()) > 0:
+            return timedelta(seconds=seconds)
         if not self._queue.can_run(thread):
             return _REBUILD_POLL
         try:

@@ -18,7 +18,6 @@ from oah.adapters.agents.profile_inheritance import (
 )
 from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.profile import Kind, Profile, derive_headless_profile, profile_from_table
-from oah.core.dialogue.config.screen_profile import parse_screen_profile
 from oah.core.parsing.names import normalize_name
 from oah.core.parsing.text import decode_text
 from oah.core.parsing.toml_file import read_toml
@@ -26,6 +25,7 @@ from oah.core.parsing.values import parse_duration
 from oah.core.policy.runs.answer_schema import normalize_answer_rule, parse_answer_rules
 from oah.errors import InvalidRequest
 from oah.files.checkouts import INSIDE, list_tracked
+lazy from oah.core.dialogue.config.screen_profile import parse_screen_profile
 
 log = logging.getLogger(__name__)
 

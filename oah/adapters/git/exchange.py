@@ -18,14 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from oah.adapters.git.apply import ApplyTarget
-from oah.adapters.git.apply_findings import Findings
-from oah.adapters.git.child_checkout import ChildCheckout
 from oah.adapters.git.diffs import GitChanges, find_top
-from oah.adapters.git.legacy_applies import decode_lead_record, encode_lead_record
-from oah.adapters.git.merge_plan import ApplyRequest, MergePlan
-from oah.adapters.git.staging import Staging, read_blob
-from oah.adapters.git.trees import Trees, join_paths, list_names, show_path
 from oah.adapters.homes.layout import resolve_path
 from oah.core.model.ids import SessionId
 from oah.core.model.runs.report import DiffSummary
@@ -45,11 +38,18 @@ from oah.core.model.sessions.session import Session
 from oah.core.model.storage.artifact import shared_files_key
 from oah.core.parsing.patch import FilePatch, split_patch
 from oah.core.policy.delegation import workplace
-from oah.core.policy.delegation.merges import name_marker, summarize_merge
 from oah.errors import OahError
 from oah.files.confined import ConfinedFile, Tree
 from oah.ports.blobs import MAX_BYTES
 from oah.ports.homes import PreparedHome
+lazy from oah.adapters.git.apply import ApplyTarget
+lazy from oah.adapters.git.apply_findings import Findings
+lazy from oah.adapters.git.child_checkout import ChildCheckout
+lazy from oah.adapters.git.legacy_applies import decode_lead_record, encode_lead_record
+lazy from oah.adapters.git.merge_plan import ApplyRequest, MergePlan
+lazy from oah.adapters.git.staging import Staging, read_blob
+lazy from oah.adapters.git.trees import Trees, join_paths, list_names, show_path
+lazy from oah.core.policy.delegation.merges import name_marker, summarize_merge
 
 _HISTORY_COMMITS = 100
 """The depth of the history for a child that may not be able to read its lead's repository."""

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from oah.adapters.git.command import copy_environment
-from oah.adapters.homes.workdir.agent_user import AgentUser
-from oah.files.confined import ConfinedFile, Tree
+lazy from oah.adapters.homes.workdir.agent_user import AgentUser
+lazy from oah.files.confined import ConfinedFile, Tree
 
 LFS_FILTER = {
     "filter.lfs.process": "git-lfs filter-process",

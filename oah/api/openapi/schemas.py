@@ -5,7 +5,7 @@ from types import NoneType
 from typing import Annotated, Any, Literal, NotRequired, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from oah.core import documents
-from oah.core.documents.events import AnyEvent
+lazy from oah.core.documents.events import AnyEvent
 
 Schema = dict[str, Any]
 

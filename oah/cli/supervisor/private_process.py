@@ -36,7 +36,7 @@ def serve(settings: Settings, config: Mapping[str, Any], connection: socket.sock
     name, name_lock = lock_free_name(data_dir, WORKER_NAMES)
     with name_lock, ExitStack() as cleanup:
         cleanup.callback(leave, data_dir)
-        server = EmbeddedServer(settings, name, find_caller_keys=find_caller_keys)
+        server = EmbeddedServer(settings, name, find_caller_keys=find_caller_keys, has_prompt=config["with_worker"])
         cleanup.callback(server.stop)
         server.start()
         listener, token = _listen(data_dir)

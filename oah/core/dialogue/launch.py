@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 
 from oah.core.dialogue.config.options import LaunchTable, OptionsTable
-from oah.core.model.sessions.delegation import SERVER_NAME
 from oah.core.model.sessions.user_environment import UserEnvironment
 from oah.core.options import DELEGATED, McpServer, SessionOptions
 from oah.errors import AgentError
+lazy from oah.core.model.sessions.delegation import SERVER_NAME
 
 _PLACEHOLDER = re.compile(r"\{(value|toml|json)\}")
 _VARIABLE = re.compile(r"\$\{(\w+)(?::-([^}]{0,2000}+))?\}")

@@ -6,9 +6,18 @@ typing costs a request nothing. The API tests validate every response against th
 The string in each field's `Annotated` is its description.
 """
 
-from oah.core.documents.automation import Firing, NewWebhook, Schedule, SchedulePreview, Watch, Webhook, WebhookDelivery
-from oah.core.documents.bus import BusRedrive, BusStatus, BusTraceStep
-from oah.core.documents.changes import (
+from oah.core.options import Attachment, McpServer, PublishOptions, RepositoryOptions
+lazy from oah.core.documents.automation import (
+    Firing,
+    NewWebhook,
+    Schedule,
+    SchedulePreview,
+    Watch,
+    Webhook,
+    WebhookDelivery,
+)
+lazy from oah.core.documents.bus import BusRedrive, BusStatus, BusTraceStep
+lazy from oah.core.documents.changes import (
     Change,
     ChangeResult,
     ChangeResultItem,
@@ -18,9 +27,9 @@ from oah.core.documents.changes import (
     Task,
     TaskPullRequest,
 )
-from oah.core.documents.console import Activity, ActivityBucket, AgentOffer, Identity, LoginCode, Logout
-from oah.core.documents.delegation import Child, McpResponse
-from oah.core.documents.fleet import (
+lazy from oah.core.documents.console import Activity, ActivityBucket, AgentOffer, Identity, LoginCode, Logout
+lazy from oah.core.documents.delegation import Child, McpResponse
+lazy from oah.core.documents.fleet import (
     Agent,
     Cap,
     Controller,
@@ -43,7 +52,7 @@ from oah.core.documents.fleet import (
     WorkerCordon,
     WorkerProtection,
 )
-from oah.core.documents.maintenance import (
+lazy from oah.core.documents.maintenance import (
     AuditRecord,
     DeadLetter,
     DeadLetterDetail,
@@ -57,7 +66,7 @@ from oah.core.documents.maintenance import (
     RequeueEntry,
     RequeueResult,
 )
-from oah.core.documents.messaging import (
+lazy from oah.core.documents.messaging import (
     AgentMessage,
     AgentMessageDetail,
     AgentMessagePage,
@@ -81,7 +90,7 @@ from oah.core.documents.messaging import (
     SentAgentMessage,
     WakeResult,
 )
-from oah.core.documents.monitoring import (
+lazy from oah.core.documents.monitoring import (
     ClosedBreaker,
     ConnectionSlots,
     CurrentProblem,
@@ -102,7 +111,7 @@ from oah.core.documents.monitoring import (
     UnservedLane,
     WorkHealth,
 )
-from oah.core.documents.results import (
+lazy from oah.core.documents.results import (
     Budget,
     ChangedFile,
     Checkout,
@@ -120,7 +129,7 @@ from oah.core.documents.results import (
     WorkspaceTotal,
     WorkspaceUsage,
 )
-from oah.core.documents.runs import (
+lazy from oah.core.documents.runs import (
     AskedQuestion,
     Attempt,
     BatchEntry,
@@ -146,8 +155,8 @@ from oah.core.documents.runs import (
     SubmitReceipt,
     WaitReason,
 )
-from oah.core.documents.scalars import RunStatus, Timestamp
-from oah.core.documents.sessions import (
+lazy from oah.core.documents.scalars import RunStatus, Timestamp
+lazy from oah.core.documents.sessions import (
     ApiKey,
     ConversationSummary,
     Erasure,
@@ -166,8 +175,7 @@ from oah.core.documents.sessions import (
     Workspace,
     Worktree,
 )
-from oah.core.documents.system import FieldError, Health, Problem, Readiness
-from oah.core.options import Attachment, McpServer, PublishOptions, RepositoryOptions
+lazy from oah.core.documents.system import FieldError, Health, Problem, Readiness
 
 __all__ = [
     "PersonBudget",

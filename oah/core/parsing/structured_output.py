@@ -3,7 +3,7 @@
 import json
 from typing import Any, NamedTuple, NoReturn
 
-import jsonschema_rs
+lazy import jsonschema_rs
 
 _MAX_ERROR_CHARACTERS = 500
 

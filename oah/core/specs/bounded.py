@@ -78,7 +78,7 @@ def _find_next_faults(
 class BoundedModel(BaseModel):
     """A model that reports at most `MAX_ERRORS` unknown fields, and as many errors for each list or map."""
 
-    model_config = ConfigDict(extra="forbid")
+    model_config = ConfigDict(extra="forbid", defer_build=True)
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: type[BaseModel], handler: GetCoreSchemaHandler, /) -> Any:

@@ -7,9 +7,9 @@ from typing import override
 
 from oah.core.model.ids import RunId, SessionId
 from oah.core.policy.maintenance.retention import RetentionKind
-from oah.features.bus.sql.repository import BusRepository
 from oah.ports.features import FeatureMaintenance
 from oah.ports.store.store import Store
+lazy from oah.features.bus.sql.repository import BusRepository
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from oah.core import documents
 from oah.core.model.access.workspace import Scope
 from oah.core.specs.base import Body
 from oah.errors import NotFound
-from oah.features.bus.sql.repository import BusRepository
+lazy from oah.features.bus.sql.repository import BusRepository
 
 router = APIRouter(prefix="/v1/bus", tags=["bus"])
 

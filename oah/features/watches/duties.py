@@ -8,16 +8,16 @@ from oah.adapters.forge.project_factory import HttpProjects
 from oah.adapters.system.cipher import sign_rs256
 from oah.controller.config import ControllerConfig
 from oah.features.watches.services.access import ForgeAccess
-from oah.features.watches.services.facts import SessionReader
 from oah.features.watches.services.poller import WatchPoller
-from oah.features.watches.services.reconciler import ThreadReconciler
-from oah.features.watches.services.sessions import WatchedSessions
-from oah.features.watches.services.setbacks import Setbacks
 from oah.features.watches.sql.definitions import WatchRepository
 from oah.features.watches.sql.threads import ThreadRepository
 from oah.resources.process import ProcessResources, build_submit_limits, load_admission_rules
 from oah.runtime.duties import Duty, DutyThread, Progress
 from oah.services.monitoring.wait_reasons import read_dispatch_state
+lazy from oah.features.watches.services.facts import SessionReader
+lazy from oah.features.watches.services.reconciler import ThreadReconciler
+lazy from oah.features.watches.services.sessions import WatchedSessions
+lazy from oah.features.watches.services.setbacks import Setbacks
 
 _NO_WATCHES_DELAY = timedelta(seconds=10)
 

@@ -17,12 +17,12 @@ from oah.core.model.access.workspace import Scope
 from oah.core.policy.access import admission
 from oah.core.specs.watch import ReviewTrialSpec, WatchSpec
 from oah.features.watches.model import Watch
-from oah.features.watches.services.access import ForgeAccess
-from oah.features.watches.services.definitions import WatchService
-from oah.features.watches.services.preparation import SessionPreparer
-from oah.features.watches.services.review_trial import ReviewTrials
 from oah.features.watches.sql.definitions import WatchRepository
 from oah.services.access import workspaces
+lazy from oah.features.watches.services.access import ForgeAccess
+lazy from oah.features.watches.services.definitions import WatchService
+lazy from oah.features.watches.services.preparation import SessionPreparer
+lazy from oah.features.watches.services.review_trial import ReviewTrials
 
 WEBHOOK_PATH = "/forge-webhooks/{watch_id}"
 

@@ -19,7 +19,6 @@ from oah.adapters.agents.logs.files import STDOUT_FILE
 from oah.adapters.agents.logs.reader import SignalReader
 from oah.adapters.agents.terminal.matching import SLICE_SECONDS, Matcher, TerminalEof, compile_re2
 from oah.core.dialogue.config.profile import Profile
-from oah.core.dialogue.config.screen_profile import HeadlessRules, parse_screen_profile
 from oah.core.dialogue.input.injection import InputRejection, plan_injection
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
@@ -32,6 +31,7 @@ from oah.core.model.runs.result_source import ResultSource
 from oah.errors import AgentError, Broken, Unavailable
 from oah.files.confined import ConfinedFile
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
+lazy from oah.core.dialogue.config.screen_profile import HeadlessRules, parse_screen_profile
 
 MAX_ARGUMENT_BYTES = 120_000
 """Maximum size of the input argument. Linux allows 128 KiB per argument."""

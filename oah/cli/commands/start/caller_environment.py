@@ -19,7 +19,6 @@ from oah.core.model.providers.provider_rules import ProviderRules
 from oah.core.model.sessions.settings_layout import SettingsLayout
 from oah.core.parsing.hosts import format_host
 from oah.core.parsing.masking import mask_text
-from oah.core.policy.isolation.hosts import allows, expand, find_endpoint
 from oah.core.policy.providers.caller import (
     EXPORTED_ENDPOINTS,
     SECRET_PREFIX,
@@ -33,6 +32,7 @@ from oah.core.policy.providers.resolution import resolve_provider
 from oah.errors import InvalidRequest
 lazy from oah.core import documents
 lazy from oah.core.dialogue.config.profile import Profile, build_provider_rules
+lazy from oah.core.policy.isolation.hosts import allows, expand, find_endpoint
 
 _PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
 _INHERITED = (

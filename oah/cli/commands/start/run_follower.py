@@ -14,12 +14,12 @@ from oah.cli.commands.start.terminal_details import add_context, reword_request,
 from oah.cli.commands.work.run_steps import format_question, get_announced_wait
 from oah.cli.display.output import format_cell
 from oah.cli.errors import print_error
-from oah.core.dialogue.protocol.forms import FORM_ACTIONS
 from oah.core.model.runs.question import Choice, Question, question_from_dict
 from oah.core.policy.runs import auto_answer
 from oah.errors import Conflict, InvalidRequest
 lazy from oah.client import Client, Event
 lazy from oah.core import documents
+lazy from oah.core.dialogue.protocol.forms import FORM_ACTIONS
 
 _OUTPUT_FIELDS = ("error", "message", "stderr", "formatted_output", "output", "text")
 _LISTED_CHOICE = re.compile(r"\W*(?P<key>\d)\. (?P<words>.+)")

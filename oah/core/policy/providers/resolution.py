@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 
 from oah.core.model.providers.provider_rules import ProviderKind, ProviderRules
 from oah.core.model.sessions.session import EnvValue
-from oah.core.policy.isolation import egress
 from oah.errors import InvalidRequest
+lazy from oah.core.policy.isolation import egress
 
 GATEWAY = "gateway"
 ORIGIN_VARIABLE = "OAH_PROVIDER_ORIGIN"

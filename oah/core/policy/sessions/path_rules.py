@@ -13,7 +13,7 @@ from fnmatch import fnmatchcase
 from itertools import pairwise
 from typing import Any
 
-from oah.core.model.sessions.delegation import read_delegated
+lazy from oah.core.model.sessions.delegation import read_delegated
 lazy from oah.core.model.sessions.session import Session
 
 _RULE = re.compile(r"(Read|Edit|Write|MultiEdit|NotebookEdit|Glob|Grep)(?:\((.*)\))?", re.DOTALL)

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from oah.features.watches.model import Watch
-from oah.features.watches.services.memory import WatchMemory
 from oah.ports.telemetry import Telemetry
+lazy from oah.features.watches.services.memory import WatchMemory
 
 
 class WatchGauges:

@@ -23,12 +23,12 @@ from oah.features.watches.model import Watch
 from oah.features.watches.rules import budget
 from oah.features.watches.services.access import ForgeAccess, contain
 from oah.features.watches.services.gauges import WatchGauges
-from oah.features.watches.services.memory import WatchMemory
-from oah.features.watches.services.reconciler import ThreadReconciler
-from oah.features.watches.services.visit import Visit, read_local_state
 from oah.features.watches.sql.definitions import WatchRepository
 from oah.features.watches.sql.threads import ThreadRepository
 from oah.ports.telemetry import Telemetry
+lazy from oah.features.watches.services.memory import WatchMemory
+lazy from oah.features.watches.services.reconciler import ThreadReconciler
+lazy from oah.features.watches.services.visit import Visit, read_local_state
 
 log = logging.getLogger(__name__)
 
