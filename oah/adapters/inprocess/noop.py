@@ -1,5 +1,6 @@
 """The `noop` agent, which replies immediately in memory so that benchmarks measure only OAH's overhead."""
 
+from collections.abc import Mapping
 from datetime import timedelta
 
 from oah.core.dialogue.marker import find_input_error
@@ -76,6 +77,12 @@ class NoopAgent:
 
     def read_inputs(self) -> LoggedInputs | None:
         return None
+
+    def measure_transcript(self) -> Mapping[str, int]:
+        return {}
+
+    def read_transcript(self, since: Mapping[str, int], *, limit: int) -> bytes:
+        return b""
 
     def steer(self, text: str, timeout: timedelta, *, is_answer: bool = False) -> InputDelivery:
         """Report steering as unsupported, since turns finish immediately."""

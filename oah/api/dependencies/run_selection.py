@@ -38,6 +38,7 @@ class RequeueFilterBody(Body):
     session: str | None = Field(default=None, description="Only include this session.")
     key: SessionKey | None = Field(default=None, description="Only the sessions that have had this key.")
     parent: str | None = Field(default=None, description="Only include children of this run.")
+    after: str | None = Field(default=None, description="Only include dependents of this run.")
     run_class: RunClass | None = Field(default=None, description="Only include this scheduling class.")
     pool: str | None = Field(default=None, description="Only include this pool.")
     worker: str | None = Field(default=None, description="Name or ID of the worker of the last attempt.")
@@ -89,7 +90,7 @@ def select_runs(state: ApiState, caller: Principal, given: Mapping[str, Any]) ->
         raise Forbidden("a run key cannot use a session key")
     if (workspace := values.pop("workspace", None)) is not None or has_key:
         workspace_id = workspaces.resolve(state.context.store.access, workspace, caller.workspace_id)
-    for name, kind in (("session", IdKind.SESSION), ("parent", IdKind.RUN)):
+    for name, kind in (("session", IdKind.SESSION), ("parent", IdKind.RUN), ("after", IdKind.RUN)):
         if values.get(name) is not None:
             values[name] = state.expand_id(caller, kind, values[name])
     if values.get("actor"):

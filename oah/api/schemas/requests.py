@@ -224,9 +224,12 @@ class DrainBody(Body):
 
 
 class RunChanges(Body):
-    """A new operator note for a run."""
+    """A new operator note for a run, or a new limit on its cost."""
 
-    note: str = Field(description="Text of the note.")
+    note: str | None = Field(default=None, description="Text of the note.")
+    max_cost_usd: Number | None = Field(
+        default=None, gt=0, le=10**9, description="Replaces the run's limit, which also covers its children."
+    )
 
 
 class InputBody(Body):

@@ -8,6 +8,7 @@ import click
 from oah.cli.parsing.arguments import search_option, selection_options, workspace_option
 from oah.cli.parsing.spec_options import CLASSES
 
+STATUSES = ("queued", "running", "waiting_tool", "completed", "failed", "cancelled", "timed_out")
 _RECOVERY_STATES = ("requeued", "failed", "quarantined")
 
 
@@ -24,6 +25,7 @@ def run_filter_options[F: Callable[..., Any]](
         search_option,
         click.option("--session", help="Filter by session."),
         click.option("--parent", metavar="RUN", help="Filter by parent run."),
+        click.option("--after", metavar="RUN", help="Only the runs that have this run in --after."),
         click.option("--status", type=click.Choice(statuses), multiple=True, help=status_help),
         click.option("--error-code", help="Filter by error code."),
         click.option("--recovery-state", type=click.Choice(_RECOVERY_STATES), help="Filter by recovery state."),

@@ -208,6 +208,7 @@ class Erasure(TypedDict):
     schedules: Annotated[list[str], "Names of the schedules that are deleted too. Only `POST /v1/erasures` lists them."]
     kept_forks: Annotated[list[str], "The forks that keep a copy of the conversation. Erase them separately."]
     kept_sessions: Annotated[list[str], "The conversation's other sessions, which an erasure by ID leaves."]
+    kept_dependents: NotRequired[Annotated[list[str], "The sessions that keep results which their runs waited for."]]
     dry_run_id: NotRequired[Annotated[str, "In a dry run, the ID with which a request confirms it."]]
     unlisted: NotRequired[Annotated[int, "Matches that were left alone, because the confirmed dry run lacks them."]]
     hint: Annotated[str | None, "The command that erases `kept_sessions`, while any of them exists."]

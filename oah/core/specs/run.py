@@ -1,7 +1,7 @@
 """The fields of a new run."""
 
 from collections.abc import Mapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 
 from pydantic import Field, field_validator
 
@@ -40,6 +40,10 @@ class RunSpec(Body):
     )
     delay_seconds: Number | None = Field(default=None, description="Time before the run becomes eligible.")
     run_at: Instant | None = Field(default=None, description="Earliest start time.")
+    after: list[str] = Field(default=[], max_length=1_000, description="IDs of the runs that must complete first.")
+    after_failure: Literal["cancel", "run"] = Field(
+        default="cancel", description="Action if a run in `after` does not complete."
+    )
     timeout_seconds: Number | None = Field(default=None, description="Maximum duration of one attempt.")
     deadline: Instant | None = Field(default=None, description="Time by which the run must finish, including retries.")
     start_timeout_seconds: Number | None = Field(default=None, description="Maximum wait before the first attempt.")
@@ -66,6 +70,7 @@ class RunSpec(Body):
     command: bool = Field(default=False, description="Allow the input to be a command of the agent program.")
     attachments: list[AttachmentBody] = Field(default=[], max_length=20, description="Files to send with the input.")
     output_schema: dict[str, Any] | None = Field(default=None, description="JSON Schema that the reply must satisfy.")
+    require_check: bool = Field(default=False, description="Run the repository's check even if no file has changed.")
     publish: PublishSpec | None = Field(default=None, description="Commit and push once the run's check has passed.")
     metadata: dict[str, Any] = Field(default_factory=dict, description="Any JSON data to store.")
 
@@ -96,7 +101,7 @@ class ScheduledRun(RunSpec, Restricted):
         "delay_seconds": "the cron expression sets the start time",
         "deadline": "a fixed time cannot apply to every firing",
         "on_busy": "the schedule's overlap policy applies",
-        "parent_run_id": "a schedule outlives any parent run",
+        **dict.fromkeys(("parent_run_id", "after", "after_failure"), "a schedule outlives any other run"),
     }
 
     run_class: RunClass = Field(default=RunClass.BACKGROUND, alias="class", description="Scheduling class.")
@@ -108,7 +113,7 @@ class BusRun(RunSpec, Restricted):
     excluded: ClassVar[Mapping[str, str]] = {
         "input": "the payload is the input",
         "deadline": "the request's own deadline applies",
-        "on_busy": "the requests of a route are queued in order",
+        **dict.fromkeys(("on_busy", "after", "after_failure"), "the requests of a route are queued in order"),
     }
 
     input: str = ""

@@ -51,6 +51,7 @@ from oah.ports.store.protocol import (
 )
 from oah.ports.store.repositories import RepositoryStore
 from oah.ports.store.runs.cancellation import CancellationStore
+from oah.ports.store.runs.dependents import DependentStore
 from oah.ports.store.runs.questions import QuestionStore
 from oah.ports.store.runs.results import AgentStepStore, UploadStore, UsageStore
 from oah.ports.store.runs.resume_state import ConversationStore
@@ -97,6 +98,8 @@ class Store(Protocol):
     def questions(self) -> QuestionStore: ...
     @property
     def timeouts(self) -> TimeoutStore: ...
+    @property
+    def dependents(self) -> DependentStore: ...
     @property
     def cancellations(self) -> CancellationStore: ...
     @property

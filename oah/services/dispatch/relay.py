@@ -1,5 +1,6 @@
 """Enqueue runs that were committed to SQL but did not reach Redis. Idempotent and safe in any process."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -10,8 +11,12 @@ from oah.ports.telemetry import Telemetry
 from oah.services.dispatch.placement import SessionPlacement
 
 
-def build_enqueue_entry(accepted: AcceptedRun) -> EnqueueRequest:
-    """Build the broker's enqueue entry for an accepted run."""
+def build_enqueue_entries(accepted: Iterable[AcceptedRun]) -> list[EnqueueRequest]:
+    """Build the broker's entries for accepted runs. A run that waits for other runs gets one only at its release."""
+    return [_build_entry(each) for each in accepted if not each.run.awaits_predecessors]
+
+
+def _build_entry(accepted: AcceptedRun) -> EnqueueRequest:
     run = accepted.run
     return EnqueueRequest(
         run.session_id,
@@ -43,7 +48,7 @@ class RelayRuns:
         runs = self.store.pending_enqueue(epoch, older_than=self.older_than, limit=self.limit)
         if not runs:
             return 0
-        self.places.enqueue(epoch, [build_enqueue_entry(each) for each in runs])
+        self.places.enqueue(epoch, build_enqueue_entries(runs))
         self.places.mark_enqueued(epoch, [each.run.id for each in runs])
         self.telemetry.count("oah_relay_enqueued_total", len(runs))
         return len(runs)

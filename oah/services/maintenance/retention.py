@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from oah.core.model.storage.artifact import home_archive_prefix, run_blob_prefixes
+from oah.core.model.storage.artifact import home_archive_prefix, run_blob_prefixes, transcript_key
 from oah.core.policy.maintenance.retention import PruneStep, RetentionKind, RetentionRules, plan_pruning
 from oah.core.policy.storage import setup_cache
 from oah.ports.blobs import Blobs
@@ -116,6 +116,8 @@ class RetentionPruner:
         found = self.store.find_expired_recordings(age, after=after, limit=self.window)
         if dry_run or not found.items:
             return len(found.items), found.mark
+        transcripts = [transcript_key(each.run_id, each.attempt) for each in found.items]
+        list(self.blobs.map_requests(self.blobs.delete, transcripts))
         deleted = sum(self.blobs.map_requests(self.blobs.delete, [each.key for each in found.items]))
         if missing := len(found.items) - deleted:
             log.warning("%d expired recordings were not found; check that workers use the same blob store", missing)

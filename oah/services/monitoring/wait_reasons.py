@@ -133,6 +133,7 @@ def _explain_waits(runs: Mapping[RunId, WaitDetails], at: DispatchState) -> dict
             breaker=facts.breaker,
             worker_breakers=facts.worker_breakers,
             before=facts.before,
+            predecessor=facts.predecessor,
             pause=facts.pause,
             over_budget_until=facts.over_budget_until,
             caps=facts.caps,

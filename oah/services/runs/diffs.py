@@ -11,15 +11,15 @@ from oah.ports.store.delegation import DelegationStore
 from oah.ports.store.repositories import RepositoryStore
 
 
-def read_diff(run: Run, blobs: Blobs, *, with_secrets: bool) -> bytes:
-    """Return the run's patch, which is empty only if nothing changed.
+def read_diff(run: Run, blobs: Blobs, *, with_secrets: bool, whole: bool = False) -> bytes:
+    """Return the run's patch, which is empty only if nothing changed. `whole` includes the session's earlier runs.
 
     Raises:
         Conflict: `run_not_finished`.
         Forbidden: `diff_contains_secret`, unless `with_secrets` is set.
         NotFound: `no_diff`, with the reason in its message.
     """
-    diff = run.report.diff
+    diff = run.report.whole_diff if whole else run.report.diff
     if not run.status.terminal:
         raise Conflict(f"run {run.id} is {run.status}; its diff is taken when it ends", code="run_not_finished")
     if diff is None:

@@ -18,7 +18,7 @@ class PhaseTimer:
         self._telemetry = telemetry
         self._seconds: defaultdict[str, float] = defaultdict(float)
         self._created_at = clock.monotonic()
-        self._has_started = False
+        self._start_seconds: float | None = None
         self._entered_at = 0.0
 
     def enter(self, phase: str) -> str:
@@ -31,15 +31,21 @@ class PhaseTimer:
         self._entered_at = now
         return ended
 
-    def export_startup(self) -> None:
-        """Record the run's wait for its first turn, with its phases. Later turns and attempts are not recorded."""
+    def end_startup(self) -> float:
+        """Return the seconds from the attempt's start to its first turn. Call this before each turn."""
+        if self._start_seconds is None:
+            self._start_seconds = self._clock.monotonic() - self._created_at
+            self._export_startup(self._start_seconds)
+        return self._start_seconds
+
+    def _export_startup(self, start_seconds: float) -> None:
+        """Record the run's wait for its first turn, with its phases. Later attempts are not recorded."""
         run, session = self._assignment.started.run, self._assignment.started.session
-        if self._has_started or run.attempt > 1 or run.started_at is None:
+        if run.attempt > 1 or run.started_at is None:
             return
-        self._has_started = True
         due_at = max(run.queued_at, run.due_at or run.queued_at)
         queued = max((run.started_at - due_at).total_seconds(), 0.0)
-        total = queued + self._clock.monotonic() - self._created_at
+        total = queued + start_seconds
         kind = "new" if session.home is None else "continued"
         self._telemetry.observe("oah_run_startup_seconds", total, kind=kind)
         for phase in _STARTUP_PHASES:

@@ -207,6 +207,7 @@ class Agent(Program):
         self.shows_question = True
         self.file_change = None
         self.steered = []
+        self._lines = b""
         self._has_exited = False
         self._record = Path(spec.home, "conversation.json")
         self._transcript = Path(spec.home, "inputs.json")
@@ -271,6 +272,16 @@ class Agent(Program):
     def log_steering(self):
         logged = self.read_inputs()
         self._transcript.write_text(json.dumps(asdict(replace(logged, latest=[*logged.latest, *self.steered]))))
+
+    def log(self, text):
+        """Add lines to the program's own transcript."""
+        self._lines += text.encode()
+
+    def measure_transcript(self):
+        return {"lines": len(self._lines)}
+
+    def read_transcript(self, since, *, limit):
+        return self._lines[since["lines"] :][:limit]
 
     def read_inputs(self):
         is_kept = self.script.keeps_transcripts and self._transcript.exists()

@@ -8,8 +8,8 @@ import httpx
 import pytest
 from click.testing import CliRunner, Result
 
-from oah.cli.commands.work.run_batch import parse_batch
 from oah.cli.main import oah
+from oah.cli.parsing.batch_file import parse_batch
 from oah.cli.server_access.connection import Connection
 from oah.client import Client, workers
 

@@ -93,6 +93,10 @@ class Conversation:
             is_first = not self.is_resuming and not self._turns
             self._checkpoint.save(run_id, self.opening.session_ref, first=is_first, turn=turn)
 
+    def find_logs(self) -> dict[ConfinedFile, int]:
+        """Return the conversation's files with their sizes."""
+        return {} if self._checkpoint is None else self._checkpoint.list_transcripts(self.opening.session_ref)
+
     def has_checkpoint_for(self, request: TurnRequest) -> bool:
         return self._checkpoint is not None and self._checkpoint.covers(request)
 

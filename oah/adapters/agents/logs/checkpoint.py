@@ -62,7 +62,7 @@ class Checkpoint:
         If the turn repeats the saved one's input, the size before the first attempt is kept for a rollback. `answered`
         is False if the driver will call `set_answered`.
         """
-        files = {file.name: [size, _digest(file, size)] for file, size in self._transcripts(ref).items()}
+        files = {file.name: [size, _digest(file, size)] for file, size in self.list_transcripts(ref).items()}
         saved = {"run": run_id, "first": first, "files": files, "turn": turn, "input": turn.rpartition("/")[0]}
         with suppress(*_UNREADABLE):
             earlier = _read_saved(self._file)
@@ -126,7 +126,7 @@ class Checkpoint:
     def _find_marks(self, saved: dict[str, Any]) -> dict[ConfinedFile, tuple[int, Any]]:
         marks = {name: (max(int(size), 0), digest) for name, (size, digest) in saved["files"].items()}
         moved = {PurePath(name).name: mark for name, mark in marks.items() if str(self._spec.session_ref) in name}
-        transcripts = self._transcripts(self._spec.session_ref)
+        transcripts = self.list_transcripts(self._spec.session_ref)
         return {file: marks.get(file.name) or moved.get(file.path.name, (0, "")) for file in transcripts}
 
     def _follow_moves(self) -> None:
@@ -136,7 +136,7 @@ class Checkpoint:
         try:
             history = json.loads(self._moves.read(MAX_READ_BYTES))
             saved, marks = self._read() if self._file.exists() else ({}, {})
-            for file in self._transcripts(self._spec.session_ref):
+            for file in self.list_transcripts(self._spec.session_ref):
                 if file.directory == self._file.directory and file.name.endswith(".jsonl"):
                     mark = _relocate(file, history, marks.get(file, (0, "")))
                     if saved and mark[0]:
@@ -169,7 +169,7 @@ class Checkpoint:
         self._kept_run = None
         return Rewind.START_OVER if first else Rewind.TRUNCATED
 
-    def _transcripts(self, ref: str | None) -> dict[ConfinedFile, int]:
+    def list_transcripts(self, ref: str | None) -> dict[ConfinedFile, int]:
         """Return the sizes of the files that certainly belong to this conversation."""
         found = {} if ref is None and self._logs.shared else self._logs.find(self._patterns, ref)
         return {

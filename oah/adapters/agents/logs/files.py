@@ -1,7 +1,8 @@
 """Locate an agent's log files and read the records appended to them."""
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from oah.adapters.agents.session_files import SessionFiles
@@ -78,3 +79,16 @@ class FileTail:
         if word != self._word:
             self._word, self._previous_word = word, self._word
         return {"word": word, "rest": rest, "previous_word": self._previous_word}
+
+
+def read_new_lines(files: Iterable[ConfinedFile], since: Mapping[str, int], *, limit: int) -> bytes:
+    """Join the complete lines that follow each readable file's earlier size, up to `limit` bytes."""
+    joined = b""
+    for file in files:
+        with suppress(OSError), file.open() as opened:
+            opened.seek(since.get(file.path.name, 0))
+            joined += opened.read(limit - len(joined))
+        if len(joined) >= limit:
+            break
+        joined = joined[: joined.rfind(b"\n") + 1]
+    return joined

@@ -2,6 +2,7 @@
 
 import json
 import time
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -45,6 +46,7 @@ from oah.core.model.runs.result_source import ResultSource
 from oah.core.model.runs.step import StepOutcome
 from oah.core.model.storage.checkpoint import TurnProgress
 from oah.errors import AgentError, LeaseError, Unavailable
+from oah.files.confined import ConfinedFile
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus
 from oah.ports.store.fleet.commands import InputDelivery
 from oah.ports.terminal import ExitCause
@@ -399,6 +401,9 @@ class ProtocolAgent(CodingAgent):
             self._listener.start(self._client.fileno)
         self._turn = None
         return result
+
+    def find_logs(self) -> Mapping[ConfinedFile, int]:
+        return self._checkpoint.list_transcripts(self.resume_info.session_ref)
 
     def _follow_conversation(self) -> None:
         """Adopt the conversation that a command such as `/clear` has started."""

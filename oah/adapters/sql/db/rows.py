@@ -11,6 +11,7 @@ from typing import Any
 from oah.adapters.sql.columns import from_us
 from oah.adapters.sql.db.decoding import decode_or, row_decoder
 from oah.adapters.sql.db.session_fields import SESSION_TEMPLATE, decode_options
+from oah.adapters.sql.schema.runs import NEVER
 from oah.core.model.access.workspace import ApiKey, Scope, SignInKind, Workspace
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fields import RETRY_SHAPE
@@ -146,6 +147,12 @@ def decode_holds(value: Any) -> dict[HoldReason, datetime | None]:
     return {HoldReason(reason): to_optional_datetime(end) for reason, end in decode_json(value).items()}
 
 
+def _decode_limit(value: Any) -> datetime | None:
+    """Decode a due time or a start limit. A run that waits for other runs has neither yet."""
+    timestamp = to_optional_datetime(value)
+    return None if timestamp is None or timestamp >= NEVER else timestamp
+
+
 @row_decoder
 def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
     """Build a run from a row in `RUN_COLUMNS` order. `heartbeat` is the owner row's `seen_at`."""
@@ -167,7 +174,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         created_at=to_datetime(created),
         queued_at=to_datetime(queued),
         deferred=bool(deferred),
-        due_at=to_optional_datetime(due),
+        due_at=_decode_limit(due),
         attempt=attempt,
         recovery_attempts=recoveries,
         failed_attempts=failures,
@@ -191,7 +198,7 @@ def run_from_row(row: Sequence[Any], heartbeat: Any = None) -> Run:
         options=decode_object(decode_json(options) or {}),
         report=report_from_dict(decode_object(report)),
         order_mode=OrderMode(order_mode),
-        start_by=to_optional_datetime(start_by),
+        start_by=_decode_limit(start_by),
         idle_timeout=duration_from_ms(idle_ms),
         step_timeout=duration_from_ms(step_ms),
         retry=None if retry is None else RETRY_SHAPE.read(decode_object(retry)),

@@ -96,6 +96,24 @@ def _describe_requeue(change: RunTransition, reason: StartReason) -> RunDecision
     )
 
 
+def move_to_end(transaction: Transaction, rows: Sequence[Any], **columns: Any) -> None:
+    """Make deferred runs eligible at the end of their queues. Each row has `id`, `session_id` and `position`.
+
+    A run that is already last keeps its position, by which a restart recognizes a session's first run.
+    """
+    connection = transaction.connection
+    counts = Counter(row.session_id for row in rows)
+    ends = dict(
+        connection.execute(select(sessions.c.id, sessions.c.next_position).where(sessions.c.id.in_(counts))).all()
+    )
+    behind = [row for row in rows if counts[row.session_id] > 1 or row.position != ends[row.session_id] - 1]
+    allocated = transaction.allocate_positions([row.session_id for row in behind])
+    positions = {row.id: position for row, position in zip(behind, allocated, strict=True)}
+    values = {"deferred": False, "queued_at": now(), **columns}
+    changes = [{"run": row.id, "position": positions.get(row.id, row.position), **values} for row in rows]
+    transaction.hot.execute_many(UPDATE_RUN, changes)()
+
+
 def wait(transaction: HotTransaction, run: Run, data: Mapping[str, Any]) -> int:
     """Mark an active run as waiting, keeping its owner, and return the event number."""
     return wait_all(transaction, [RunTransition(run, data)])[0]

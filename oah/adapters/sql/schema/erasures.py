@@ -20,6 +20,7 @@ erasures = Table(
     Column("claimed_until", Timestamp),
     Column("warning", Text),
     Column("unlisted", Integer),
+    Column("kept_dependents", Json),
     Index("ix_erasures_finished_at", "finished_at"),
 )
 

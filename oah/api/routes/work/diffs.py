@@ -24,15 +24,18 @@ PACK = "application/octet-stream"
 _MAX_INLINE_FILES = 20
 _MAX_INLINE_BYTES = 16_000
 OnlyPath = Annotated[str | None, Query(description="Return only this file's part of the patch.")]
+Whole = Annotated[bool, Query(description="Start from the session's base commit, if it has one.")]
 Unapplied = Annotated[
     bool, Query(description="For a lead's child, start from the lead's files as of the latest task, not the first.")
 ]
 
 
 @router.get("/runs/{run_id}/diff", tags=["runs"], **returns_media(PATCH), **needs_scope_or_parent(Scope.READ))
-def get_run_diff(run_id: PathId, state: ApiStateDep, caller: Caller, path: OnlyPath = None) -> Response:
+def get_run_diff(
+    run_id: PathId, state: ApiStateDep, caller: Caller, path: OnlyPath = None, *, whole: Whole = False
+) -> Response:
     """Get a finished run's changes as a patch for `git apply`. The patch is empty if nothing changed."""
-    return _patch_response(_read_run_patch(state, caller, run_id), path)
+    return _patch_response(_read_run_patch(state, caller, run_id, whole=whole), path)
 
 
 @router.get(
@@ -77,9 +80,9 @@ def get_session_diff_base(
     return Response(pack, media_type=PACK)
 
 
-def _read_run_patch(state: ApiState, caller: Principal, run_id: str) -> bytes:
+def _read_run_patch(state: ApiState, caller: Principal, run_id: str, *, whole: bool = False) -> bytes:
     run, with_secrets = get_visible_run(state, caller, run_id), caller.fence is not None or caller.has_scope(Scope.RUN)
-    return read_diff(run, state.context.blobs, with_secrets=with_secrets)
+    return read_diff(run, state.context.blobs, with_secrets=with_secrets, whole=whole)
 
 
 def _read_session_patch(state: ApiState, caller: Principal, session_id: str, *, unapplied: bool = False) -> bytes:

@@ -1,4 +1,4 @@
-"""Commands for a run's input, steps and child waits."""
+"""Commands for a run's input and child waits."""
 
 import sys
 from collections.abc import Callable, Mapping
@@ -7,7 +7,7 @@ from functools import partial
 import click
 
 from oah.cli.display.confirmation import discard_typed_input
-from oah.cli.display.output import emit_json, field, format_cell, id_cell, json_option, print_list
+from oah.cli.display.output import emit_json, format_cell, id_cell, json_option
 from oah.cli.display.patch_output import format_patch_line
 from oah.cli.parsing.arguments import DURATION, read_text
 from oah.cli.server_access.connection import Connection, pass_connection
@@ -193,22 +193,3 @@ def wait_children(*, timeout: float | None) -> None:
     """
     with OwnRun() as run:
         run.wait_for_children(timeout=timeout)
-
-
-@click.command()
-@click.argument("run_id", metavar="RUN")
-@json_option
-@pass_connection
-def steps(connection: Connection, /, run_id: str, *, as_json: bool) -> None:
-    """List a run's steps, including system steps."""
-    columns = (
-        ("STEP", field("number")),
-        ("ATTEMPT", field("attempt")),
-        ("KIND", field("kind")),
-        ("NAME", field("name")),
-        ("STATE", field("state")),
-        ("OUTCOME", field("outcome")),
-        ("STARTED", field("started_at")),
-        ("ENDED", field("ended_at")),
-    )
-    print_list(connection.client.steps(run_id), columns, as_json=as_json)

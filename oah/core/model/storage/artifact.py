@@ -17,6 +17,11 @@ def recording_key(run_id: str, attempt: int) -> str:
     return f"recordings/{_sanitize_segment(run_id)}/{attempt}.cast"
 
 
+def transcript_key(run_id: str, attempt: int) -> str:
+    """Return the blob key of the lines that the agent program has added to its own transcript in an attempt."""
+    return f"recordings/{_sanitize_segment(run_id)}/{attempt}.jsonl"
+
+
 def output_key(run_id: str, attempt: int) -> str:
     """Return the blob key for output that is too long to store in the run's row."""
     return f"outputs/{_sanitize_segment(run_id)}/{attempt}.txt"

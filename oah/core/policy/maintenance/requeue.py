@@ -8,6 +8,9 @@ from oah.core.model.runs.run import Run
 from oah.core.model.sessions.session import Session
 from oah.errors import Conflict
 
+RESTARTED_AS = "restarted_as"
+"""The key in a run's recovery record that names the run which repeats it in a fork."""
+
 
 def describe_current_files(run: Run, session: Session) -> str:
     """Say which files a run gets if it is requeued in its own session."""

@@ -68,6 +68,8 @@ def explain_unmetered(agent: str, provider: Provider, *, expects_key: bool = Fal
 
     `expects_key` means that the user's `oah exec` may bring a key that the session does not name.
     """
+    if agent == "noop":  # It sends no request. Its run can hold a limit for its children.
+        return None
     names = " or ".join(provider.kind.keys)
     if provider.keys or (names and expects_key):
         return None

@@ -14,6 +14,7 @@ from oah.core.model.scaling.pods import NewWorkers
 from oah.core.model.sessions.session import HoldReason
 from oah.core.model.storage.home import SessionHome
 from oah.core.policy.monitoring.wait_reasons import BlockingRun, CapUsage
+from oah.core.policy.runs.predecessors import Obstacle
 
 
 @record
@@ -29,6 +30,7 @@ class WaitDetails:
     cleared: bool
     holds: Mapping[HoldReason, datetime | None]
     before: BlockingRun | None
+    predecessor: Obstacle | None = None
     caps: tuple[CapUsage, ...] = ()
     """The workspace, profile and global caps that apply."""
     pause: Pause | None = None

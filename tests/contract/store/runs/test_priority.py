@@ -1,7 +1,7 @@
 """Test that the store passes run priorities to the broker."""
 
 from oah.core.model.ids import RunId, SessionId
-from oah.services.dispatch.relay import build_enqueue_entry
+from oah.services.dispatch.relay import build_enqueue_entries
 from tests.support.harnesses.store_driver import EPOCH, StoreDriver, accepted
 
 S1 = SessionId("s1")
@@ -9,7 +9,7 @@ S1 = SessionId("s1")
 
 def test_session_uses_priority_of_first_run(store_driver: StoreDriver) -> None:
     [answer] = store_driver.send(store_driver.new(priority=7))
-    assert build_enqueue_entry(accepted(answer)).priority == 7
+    assert build_enqueue_entries([accepted(answer)])[0].priority == 7
     store_driver.submit(priority=-100)
     assert store_driver.run(accepted(answer).run.id).priority == 7
     [session] = store_driver.store.queues.get_queued_sessions([S1], EPOCH)

@@ -36,12 +36,22 @@ import {
 import { useApi } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
+const SHOWN_LINKS = 20;
+
+function runLinks(/** @type {string[]} */ ids) {
+  const links = ids.slice(0, SHOWN_LINKS).map((id) => html`<${RunLink} id=${id} /> `);
+  return ids.length > 0 ? html`${links}${ids.length > SHOWN_LINKS && "and more"}` : null;
+}
+
 function Summary(/** @type {Props} */ { run }) {
   const session = useApi(`sessions/${run.session_id}`, {}, 0).data;
+  const dependents = useApi("runs", { after: run.id, limit: SHOWN_LINKS + 1 }, 0).data?.items ?? [];
   const facts = {
     Session: html`<${SessionLink} id=${run.session_id} />`,
     "Session key": session?.key,
     Parent: run.parent_run_id && html`<${RunLink} id=${run.parent_run_id} />`,
+    Predecessors: runLinks(run.after ?? []),
+    Dependents: runLinks(dependents.map((each) => each.id).reverse()),
     Agent: session?.agent,
     "Submitted by": useActorName(run.actor)?.split(/(?=@)/).map((part) => html`${part}<wbr />`),
     Workspace: workspaceName(run.workspace_id),
