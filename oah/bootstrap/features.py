@@ -31,6 +31,7 @@ def list_routers() -> list[APIRouter]:
         watches.webhook_router,
         changes.router,
         schedules.router,
+        schedules.webhook_router,
         bus.router,
     ]
 

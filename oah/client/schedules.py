@@ -25,12 +25,13 @@ class ScheduleCalls(ClientBase):
         workspace: Ref | None = None,
         paused: bool | None = None,
         change: str | None = None,
+        webhook: Mapping[str, Any] | None = None,
     ) -> documents.Schedule:
         """Create a schedule. Pass exactly one of `session_id` and `session`.
 
         Args:
             name: Name of the schedule.
-            cron: Cron expression with five fields, or six with seconds first.
+            cron: Cron expression with five fields, or six with seconds first. `@webhook` needs `webhook`.
             run: Fields of each run, named as in the HTTP API. `input` is required.
             session_id: Existing session that receives every run.
             session: Fields for a new session per run. `agent` is required. With a `key`, or as a `KeyedSession`, each
@@ -40,9 +41,10 @@ class ScheduleCalls(ClientBase):
             workspace: Workspace name or ID. Only needed with a key that can access all workspaces.
             paused: Create the schedule paused.
             change: Name of a change to run. The session's `repository` is then a pattern, or several with commas.
+            webhook: The name of the sender's `secret`, and optionally `key_from` and `max_per_hour`.
 
         Returns:
-            The new schedule.
+            The new schedule. A sender posts to its `webhook_path`.
 
         Raises:
             InvalidRequest: `invalid_cron` or `unknown_timezone`.
@@ -62,6 +64,7 @@ class ScheduleCalls(ClientBase):
             workspace=workspace,
             paused=paused,
             change=change,
+            webhook=None if webhook is None else dict(webhook),
         )
         return self._fetch(documents.Schedule, "POST", "/v1/schedules", body=body, once=True)
 
@@ -77,11 +80,12 @@ class ScheduleCalls(ClientBase):
         """
         return self._list("/v1/schedules", {"workspace": workspace}, limit=limit)
 
-    def schedule(self, schedule: Ref) -> documents.Schedule:
+    def schedule(self, schedule: Ref, *, workspace: Ref | None = None) -> documents.Schedule:
         """Get a schedule.
 
         Args:
             schedule: ID or name of the schedule.
+            workspace: Workspace name or ID. Only needed for a name that several of the key's workspaces have.
 
         Returns:
             The schedule.
@@ -89,56 +93,68 @@ class ScheduleCalls(ClientBase):
         Raises:
             NotFound: If the schedule does not exist.
         """
-        return self._fetch(documents.Schedule, "GET", _schedule_path(schedule))
+        return self._fetch(documents.Schedule, "GET", _schedule_path(schedule), params={"workspace": workspace})
 
-    def update_schedule(self, /, schedule: Ref, **changes: Any) -> documents.Schedule:
+    def update_schedule(self, /, schedule: Ref, *, workspace: Ref | None = None, **changes: Any) -> documents.Schedule:
         """Update a schedule.
 
         Args:
             schedule: ID or name of the schedule.
-            **changes: Any of `name`, `cron`, `timezone`, `overlap`, `session_id`, `session`, `change`, `run` and
-                `paused`. `input` changes the prompt alone. `session` can be a `KeyedSession`.
+            workspace: Workspace name or ID. Only needed for a name that several of the key's workspaces have.
+            **changes: Any of `name`, `cron`, `timezone`, `overlap`, `session_id`, `session`, `change`, `run`,
+                `webhook` and `paused`. `input` changes the prompt alone. `session` can be a `KeyedSession`.
 
         Returns:
             The updated schedule.
         """
         if isinstance(session := changes.get("session"), KeyedSession):
             changes["session"] = {name: value for name, value in session.fields.items() if name != "workspace"}
-        return self._fetch(documents.Schedule, "PATCH", _schedule_path(schedule), body=changes)
+        return self._fetch(
+            documents.Schedule, "PATCH", _schedule_path(schedule), params={"workspace": workspace}, body=changes
+        )
 
-    def delete_schedule(self, schedule: Ref) -> documents.Schedule:
+    def delete_schedule(self, schedule: Ref, *, workspace: Ref | None = None) -> documents.Schedule:
         """Delete a schedule but keep its runs.
 
         Args:
             schedule: ID or name of the schedule.
+            workspace: Workspace name or ID. Only needed for a name that several of the key's workspaces have.
 
         Returns:
             The deleted schedule.
         """
-        return self._fetch(documents.Schedule, "DELETE", _schedule_path(schedule), once=True)
+        return self._fetch(
+            documents.Schedule, "DELETE", _schedule_path(schedule), params={"workspace": workspace}, once=True
+        )
 
-    def trigger_schedule(self, schedule: Ref) -> documents.Firing:
+    def trigger_schedule(self, schedule: Ref, *, workspace: Ref | None = None) -> documents.Firing:
         """Submit a schedule's run now, in addition to its regular fire times.
 
         Args:
             schedule: ID or name of the schedule.
+            workspace: Workspace name or ID. Only needed for a name that several of the key's workspaces have.
 
         Returns:
             The firing, with its `outcome` and `run_id`.
         """
-        return self._fetch(documents.Firing, "POST", f"{_schedule_path(schedule)}/trigger", once=True)
+        return self._fetch(
+            documents.Firing, "POST", f"{_schedule_path(schedule)}/trigger", params={"workspace": workspace}, once=True
+        )
 
-    def schedule_firings(self, schedule: Ref, *, limit: int | None = None) -> list[documents.Firing]:
+    def schedule_firings(
+        self, schedule: Ref, *, workspace: Ref | None = None, limit: int | None = None
+    ) -> list[documents.Firing]:
         """List a schedule's firings.
 
         Args:
             schedule: ID or name of the schedule.
+            workspace: Workspace name or ID. Only needed for a name that several of the key's workspaces have.
             limit: Maximum number of results. Defaults to all.
 
         Returns:
             The firings with their outcomes, newest first.
         """
-        return self._list(f"{_schedule_path(schedule)}/firings", {}, limit=limit)
+        return self._list(f"{_schedule_path(schedule)}/firings", {"workspace": workspace}, limit=limit)
 
     def preview_schedule(
         self, cron: str, *, timezone: str | None = None, count: int | None = None

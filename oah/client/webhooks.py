@@ -69,6 +69,8 @@ class WebhookCalls(ClientBase):
         description: str | None = None,
         timeout: timedelta | float | None = None,
         secret: str | None = None,
+        secret_name: str | None = None,
+        include_reply: bool | None = None,
     ) -> documents.NewWebhook:
         """Create a webhook.
 
@@ -79,6 +81,8 @@ class WebhookCalls(ClientBase):
             description: Purpose of the webhook.
             timeout: Time allowed for the receiver to respond. Defaults to 10 seconds.
             secret: Signing secret. Generated if omitted.
+            secret_name: Name of a stored secret to sign with instead. The response's `secret` is then empty.
+            include_reply: Add the run's reply to the events that end a run.
 
         Returns:
             The webhook with its `secret`, which cannot be retrieved later.
@@ -93,6 +97,8 @@ class WebhookCalls(ClientBase):
             description=description,
             timeout_seconds=to_seconds(timeout),
             secret=secret,
+            secret_name=secret_name,
+            include_reply=include_reply,
         )
         return self._fetch(documents.NewWebhook, "POST", "/v1/webhooks", body=body, once=True)
 
@@ -127,8 +133,9 @@ class WebhookCalls(ClientBase):
 
         Args:
             webhook_id: ID of the webhook.
-            **changes: Any of `url`, `events`, `description`, `timeout_seconds`, `secret` and `active`. With
-                `secret_overlap_seconds`, deliveries are also signed with the replaced secret for that long.
+            **changes: Any of `url`, `events`, `description`, `timeout_seconds`, `secret`, `secret_name`,
+                `include_reply` and `active`. With `secret_overlap_seconds`, deliveries are also signed with the
+                replaced secret for that long.
 
         Returns:
             The updated webhook.

@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
+import httpx
 import psycopg
 import pytest
 from click.testing import CliRunner
@@ -105,6 +106,47 @@ def test_workers_of_two_releases_share_a_backlog(release, renewed, start_fleet, 
     first = sorted(finish(runs), key=lambda run: run["started_at"])[:60]
     shares = Counter(run["workspace_id"] for run in first)
     assert len(shares) == len(agents), shares
+
+
+@pytest.mark.parametrize("release", [PREVIOUS], indirect=True)
+def test_previous_release_neither_fires_nor_damages_a_webhooks_schedule(release, start_fleet):
+    releases = Releases(release)
+    fleet = start_fleet(workers=0, starter=releases)
+    client, token = fleet.client, "dummy-token-of-the-sender"
+
+    def restart_api(*, old):
+        fleet.kill("api", signal.SIGTERM, reap=90)
+        releases.old = old
+        fleet.restart("api")
+        fleet.children.wait_ready(within=90)
+
+    def deliver(**body):
+        headers = {"authorization": f"Bearer {token}"}
+        return httpx.post(fleet.url + schedule["webhook_path"], json=body, headers=headers, trust_env=False)
+
+    restart_api(old=False)
+    client.set_secret("HOOK", token)
+    template = {"run": {"input": "Look"}, "session": {"agent": "claude-code-direct"}}
+    schedule = client.create_schedule("in", "@webhook", webhook={"secret": "HOOK", "key_from": "id"}, **template)
+    assert [deliver(id=1).json()["outcome"] for _ in range(2)] == ["submitted", "repeated"]
+
+    restart_api(old=True)
+    client.create_schedule("tick", "* * * * * *", run={"input": "x"}, session={"agent": "noop"})
+    eventually(lambda: client.schedule_firings("tick"), within=90, description="a pass of the old leader")
+    assert deliver(id=2).status_code == 404
+    assert [each["outcome"] for each in client.schedule_firings("in")] == ["submitted"]
+    client.update_schedule("in", paused=True)
+    fixed = {"session_id": client.create_session("noop")["id"], "run": {"input": "x"}}
+    with httpx.Client(base_url=fleet.url, headers={"authorization": f"Bearer {fleet.key}"}, trust_env=False) as http:
+        assert http.post("/v1/schedules/in/trigger").json()["code"] == "restriction_unknown"
+        for change in ({"paused": False}, {"cron": "* * * * * *"}, {"input": "Other"}, fixed):
+            assert http.patch("/v1/schedules/in", json=change, headers={"connection": "close"}).is_error, change
+
+    restart_api(old=False)
+    resumed = client.update_schedule("in", paused=False)
+    assert resumed == schedule | {name: resumed[name] for name in ("updated_at", "last_at")}
+    assert deliver(id=2).json()["outcome"] == "submitted"
+    assert len(client.schedule_firings("in")) == 3
 
 
 @pytest.mark.parametrize("old", ["api", "worker-1"])

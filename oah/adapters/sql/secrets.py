@@ -4,7 +4,7 @@ A secret is a row of `secrets`, or of `bound_secrets` if it has an origin. It ha
 set it since it was bound. The first then has the newer value, and the origin of the second still applies.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import fields
 from typing import Any
 
@@ -14,16 +14,19 @@ from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import now
 from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.schema.access import bound_secrets, secrets
+from oah.adapters.sql.schema.fleet import schedules
+from oah.adapters.sql.schema.maintenance import webhooks
 from oah.adapters.sql.schema.runs import workspaces
+from oah.core.model.access.secret_use import SecretUse, SecretUser
 from oah.core.model.ids import WorkspaceId
-from oah.errors import NotFound
+from oah.errors import Conflict, NotFound
 from oah.ports.store.access.secrets import EncryptedSecret, SecretSummary
 
 
 class SecretRepository(Repository):
     """Repository for encrypted secrets. Implements `SecretStore`, which documents the methods."""
 
-    def put_secret(self, secret: EncryptedSecret, *, by: str) -> SecretSummary:
+    def put_secret(self, secret: EncryptedSecret, *, by: str, signing_value: str | None = None) -> SecretSummary:
         key = {"workspace_id": secret.workspace_id, "name": secret.name}
         values = {"key_id": secret.key_id, "ciphertext": secret.ciphertext, "updated_at": now(), "updated_by": by}
         with self._transaction() as transaction:
@@ -36,6 +39,9 @@ class SecretRepository(Repository):
             created_at = now() if earlier is None else earlier.created_at
             insert = transaction.upsert(table).values(**key, **values, created_at=created_at)
             connection.execute(insert.on_conflict_do_update(index_elements=list(key), set_=values))
+            if signing_value is not None:
+                signers = update(webhooks).filter_by(workspace_id=secret.workspace_id, secret_name=secret.name)
+                connection.execute(signers.values(secret=signing_value))
             [stored] = _read(connection, SecretSummary, **key)
             return _audit(connection, by, "secret.set", stored)
 
@@ -49,12 +55,21 @@ class SecretRepository(Repository):
         with self._database.read() as connection:
             return _read(connection, SecretSummary, workspace_id=workspace_id)
 
+    def list_uses(self, workspace_id: WorkspaceId, names: Collection[str]) -> list[SecretUse]:
+        if not names:
+            return []
+        with self._database.read() as connection:
+            return _list_uses(connection, workspace_id, names)
+
     def delete_secret(self, workspace_id: WorkspaceId, name: str, *, by: str) -> SecretSummary:
-        """Delete a secret, or raise `NotFound`."""
+        """Delete a secret, or raise `NotFound`, or `Conflict` (`secret_in_use`)."""
         with self._database.write() as connection:
             stored = _lock_secret(connection, workspace_id, name)
             if stored is None:
                 raise NotFound(f"secret {name} not found")
+            if uses := _list_uses(connection, workspace_id, [name]):
+                message = f"secret {name} is used by {', '.join(map(str, uses))}"
+                raise Conflict(message, code="secret_in_use", hint="give each another secret, or set a new value")
             for table in (secrets, bound_secrets):
                 connection.execute(delete(table).filter_by(workspace_id=workspace_id, name=name))
             return _audit(connection, by, "secret.deleted", stored)
@@ -70,6 +85,19 @@ def _lock_secret(connection: Connection, workspace_id: WorkspaceId, name: str) -
     """Read a secret under its workspace's lock, so that a concurrent change cannot miss a new origin."""
     connection.execute(select(workspaces.c.id).filter_by(id=workspace_id).with_for_update(key_share=True))
     return next(iter(_read(connection, SecretSummary, workspace_id=workspace_id, name=name)), None)
+
+
+def _list_uses(connection: Connection, workspace_id: WorkspaceId, names: Collection[str]) -> list[SecretUse]:
+    columns = {
+        SecretUser.SCHEDULE: (schedules.c.webhook_secret, schedules.c.name),
+        SecretUser.WEBHOOK: (webhooks.c.secret_name, webhooks.c.id),
+    }
+    queries = (
+        select(secret, literal(user.value), owner).filter_by(workspace_id=workspace_id).where(secret.in_(names))
+        for user, (secret, owner) in columns.items()
+    )
+    rows = sorted(map(tuple, connection.execute(union_all(*queries))))
+    return [SecretUse(secret, SecretUser(user), owner) for secret, user, owner in rows]
 
 
 def _read[Record: (EncryptedSecret, SecretSummary)](

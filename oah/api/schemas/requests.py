@@ -27,10 +27,8 @@ from oah.core.specs.session import (
     MemoryLimit,
     ProcessLimit,
     Senders,
-    SessionDefaults,
     SessionKey,
     SessionSpec,
-    WorktreeBody,
 )
 from oah.errors import InvalidRequest, NotFound
 
@@ -253,30 +251,6 @@ class WorkspaceBody(Body):
     runs_burst: int | None = Field(default=None, description="Number of submits allowed at once.")
     recovery_strategy: Strategy | None = Field(default=None, description="Action for runs that lose their worker.")
     recovery_max_attempts: int | None = Field(default=None, description="Limit on recoveries per run.")
-
-
-class WorkspaceChanges(Body):
-    """Changes to a workspace.
-
-    Omitted fields are unchanged. Null removes a limit or restores the deployment's recovery setting.
-    """
-
-    weight: int = Field(default=1, description="Relative share of capacity under load.")
-    max_active_runs: int | None = Field(default=None, description="Limit on concurrent runs.")
-    max_queued_runs: int | None = Field(default=None, description="Limit on queued runs.")
-    runs_per_minute: int | None = Field(default=None, description="Rate limit for submits.")
-    runs_burst: int | None = Field(default=None, description="Number of submits allowed at once.")
-    recovery_strategy: Strategy | None = Field(default=None, description="Action for runs that lose their worker.")
-    recovery_max_attempts: int | None = Field(default=None, description="Limit on recoveries per run.")
-    answers: list[dict[str, Any]] | None = Field(
-        default=None, description="Rules that answer agents' questions automatically."
-    )
-    worktree: WorktreeBody | None = Field(default=None, description="Git worktree to work in.")
-    defaults: SessionDefaults | None = Field(default=None, description="Replaces the default fields of new sessions.")
-    allowed_hosts: HostList | None = Field(default=None, description="The most that any of its sessions may reach.")
-    idle_session_days: int | None = Field(
-        default=None, description="Days without a run after which a session closes, even if it has files."
-    )
 
 
 class ReservationBody(Body):

@@ -6,18 +6,20 @@ from oah.core.documents.scalars import RunStatus, Timestamp
 
 
 class Schedule(TypedDict):
-    """A cron schedule that submits runs."""
+    """A schedule that submits runs at fixed times or for webhooks."""
 
     id: Annotated[str, "ID of the schedule."]
     workspace_id: Annotated[str, "ID of the workspace."]
     name: Annotated[str, "Name, unique within the workspace."]
-    cron: Annotated[str, "Cron expression."]
+    cron: Annotated[str, "Cron expression, or `@webhook`."]
     timezone: Annotated[str, "IANA time zone of the expression."]
     overlap: Annotated[Literal["skip", "queue", "cancel_previous"], "Action if the previous run is unfinished."]
     session_id: Annotated[str | None, "Session that receives every run."]
     session: Annotated[dict[str, Any] | None, "Template for a new session per run."]
     change: Annotated[str | None, "Name of the change that each firing runs."]
     run: Annotated[dict[str, Any], "Template for each run."]
+    webhook: Annotated[dict[str, Any] | None, "The `secret`, `key_from` and `max_per_hour` of its webhook."]
+    webhook_path: Annotated[str | None, "Path on the API to which a sender posts that webhook."]
     paused: Annotated[bool, "Whether the schedule is paused."]
     next_at: Annotated[Timestamp | None, "Next fire time."]
     last_at: Annotated[Timestamp | None, "Latest fire time."]
@@ -36,10 +38,13 @@ class SchedulePreview(TypedDict):
 
 
 class Firing(TypedDict):
-    """The outcome of one fire time."""
+    """The outcome of one fire time or delivery."""
 
-    fire_at: Annotated[Timestamp, "Scheduled time."]
-    outcome: Annotated[Literal["submitted", "skipped", "missed", "refused", "triggered"], "Result of the firing."]
+    fire_at: Annotated[Timestamp, "Scheduled time, or the time of the delivery."]
+    outcome: Annotated[
+        Literal["submitted", "skipped", "missed", "refused", "triggered", "repeated", "ignored"],
+        "Result of the firing.",
+    ]
     run_id: Annotated[str | None, "The submitted run."]
     run_status: NotRequired[Annotated[RunStatus, "Present status of that run. Only a schedule's history has it."]]
     detail: Annotated[str | None, "Explanation of the result."]
@@ -75,6 +80,8 @@ class Webhook(TypedDict):
     events: Annotated[list[str], "Event types or patterns such as `run.*`."]
     description: Annotated[str | None, "Purpose of the webhook."]
     timeout_seconds: Annotated[float, "Time allowed for the receiver to respond."]
+    secret_name: Annotated[str | None, "Name of the stored secret with which it signs."]
+    include_reply: Annotated[bool, "Whether the events that end a run have its reply."]
     active: Annotated[bool, "Whether events are delivered."]
     off_reason: Annotated[str | None, "Why the webhook was disabled."]
     failures: Annotated[int, "Consecutive failures."]
@@ -86,7 +93,7 @@ class Webhook(TypedDict):
 class NewWebhook(Webhook):
     """A webhook with its secret."""
 
-    secret: Annotated[str, "Signing secret, which cannot be retrieved later."]
+    secret: Annotated[str, "Signing secret, which cannot be retrieved later. Empty with `secret_name`."]
 
 
 class WebhookDelivery(TypedDict):

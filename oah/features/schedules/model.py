@@ -1,4 +1,4 @@
-"""Cron schedules that submit runs, and their firing history."""
+"""Schedules that submit runs at fixed times or for webhooks, and their firing history."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -17,25 +17,40 @@ class FiringOutcome(StrEnum):
 
     SUBMITTED = "submitted"
     SKIPPED = "skipped"
-    """The previous run had not ended."""
+    """The previous run had not ended, or a delivery met a pause or the hourly limit."""
     MISSED = "missed"
     """No scheduler handled the firing in time. `detail` gives the number of missed fire times."""
     REFUSED = "refused"
     """The run was not accepted; `detail` says why."""
     TRIGGERED = "triggered"
     """The schedule was triggered manually."""
+    REPEATED = "repeated"
+    """An equal delivery has already started a run."""
+    IGNORED = "ignored"
+    """The delivery's body did not match the selector."""
 
 
 WITH_RUN = (FiringOutcome.SUBMITTED, FiringOutcome.TRIGGERED)
 """The outcomes of the firings that have produced a run."""
+NEEDING_NO_RUN = (FiringOutcome.REPEATED, FiringOutcome.IGNORED)
+"""The outcomes of the deliveries for which no run was wanted."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Trigger:
+    """The webhook that fires a schedule. `secret` is a name, and `key_from` is a selector."""
+
+    secret: str
+    key_from: str | None
+    max_per_hour: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Schedule:
-    """A cron schedule.
+    """A schedule.
 
     Attributes:
-        cron: Five fields, or six with seconds first.
+        cron: Five fields, or six with seconds first. With a `webhook`, it is `@webhook`.
         session_id: Target session. If None, each run gets a new session.
         template: Submit options under `run`, and options for new sessions under `session`. With the name of a
             `change`, each firing starts that in the repositories that the session's `repository` matches.
@@ -50,6 +65,7 @@ class Schedule:
     overlap: Overlap = Overlap.SKIP
     session_id: SessionId | None = None
     template: Mapping[str, Any] = field(default_factory=dict)
+    webhook: Trigger | None = None
     paused: bool = False
     next_at: datetime | None = None
     last_at: datetime | None = None

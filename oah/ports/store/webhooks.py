@@ -37,6 +37,8 @@ class NewWebhook:
     events: tuple[str, ...]
     timeout: timedelta
     description: str | None = None
+    secret_name: str | None = None
+    include_reply: bool = False
     by: str
 
 
@@ -45,7 +47,7 @@ class Webhook:
     """A row of `webhooks`, without its secret.
 
     `failures` counts consecutive batches in which every delivery failed. `off_reason` is set if the webhook was
-    disabled automatically.
+    disabled automatically. `secret_name` names the stored secret with which it signs, if any.
     """
 
     id: str
@@ -60,6 +62,8 @@ class Webhook:
     failures: int = 0
     off_reason: str | None = None
     not_before: datetime | None = None
+    secret_name: str | None = None
+    include_reply: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

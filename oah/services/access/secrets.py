@@ -3,12 +3,14 @@
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from oah.core.model.access.secret_use import SecretUser
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.sessions.session import MISPLACED_CREDENTIAL, Session, guarded_secret_names, is_secret_name
 from oah.core.parsing.masking import looks_like_token
 from oah.core.parsing.secret_mask import MIN_SECRET_BYTES, RUN_KEY_MASK, SecretMask
 from oah.core.policy.access import admission
 from oah.core.policy.providers.proxy_routes import is_header_value, parse_origin
+from oah.core.policy.webhooks.reserved_secrets import validate_value
 from oah.errors import AgentError, Conflict, InvalidRequest
 from oah.ports.secrets import ResolvedSecret, SecretCipher, UnboundSecrets
 from oah.ports.store.access.secrets import SecretStore, SecretSummary
@@ -53,7 +55,29 @@ class WorkspaceSecrets:
         # A process with the wrong key must not replace a value with one that the workers cannot read.
         for sample in {each.key_id: each.name for each in existing}.values():
             self._decrypt(workspace_id, sample)
-        return self.store.put_secret(replace(self.cipher.encrypt(workspace_id, name, value), origin=origin), by=by)
+        signing_value = self._validate_uses(workspace_id, name, value.strip(), is_bound=is_bound)
+        encrypted = replace(self.cipher.encrypt(workspace_id, name, value), origin=origin)
+        return self.store.put_secret(encrypted, by=by, signing_value=signing_value)
+
+    def _validate_uses(self, workspace_id: WorkspaceId, name: str, value: str, *, is_bound: bool) -> str | None:
+        """Validate a new value for the secret's schedules and webhooks. Return it if a webhook signs with it."""
+        users = {each.user for each in self.store.list_uses(workspace_id, [name])}
+        for user in users:
+            validate_value(name, value, user, is_bound=is_bound)
+        return value if SecretUser.WEBHOOK in users else None
+
+    def read_proof(self, workspace_id: WorkspaceId, name: str, user: SecretUser) -> str:
+        """Return the value of a stored secret with which a schedule or a webhook proves deliveries.
+
+        Raises `InvalidRequest` (`secret_missing`, `secret_bound`, `invalid_secret`), or `Conflict` for a key problem.
+        """
+        secret = self._decrypt(workspace_id, name)
+        if secret is None:
+            hint = f"run `oah secret set {name}`"
+            raise InvalidRequest(f"no secret named {name} is stored", code="secret_missing", hint=hint)
+        value = secret.value.strip()
+        validate_value(name, value, user, is_bound=secret.origin is not None)
+        return value
 
     def reencrypt(self, *, by: str) -> int:
         """Encrypt all secrets with the first key and return their number. Changes nothing if one is unreadable."""
@@ -76,13 +100,7 @@ class WorkspaceSecrets:
     def get_secret(self, name: str, workspace_id: WorkspaceId) -> str | None:
         """See ports.secrets.Secrets. Raises `AgentError` if the secret exists but cannot be read, or is bound."""
         secret = self.resolve_secret(name, workspace_id)
-        if secret is not None and secret.origin is not None:
-            raise AgentError(
-                f"the secret {name} is bound to {secret.origin}, so only a session's env can refer to it",
-                code="secret_bound",
-                hint="use a secret without an origin here",
-            )
-        return None if secret is None else secret.value
+        return None if secret is None else secret.require_unbound()
 
     def resolve_secret(self, name: str, workspace_id: WorkspaceId) -> ResolvedSecret | None:
         """See ports.secrets.Secrets. Raises `AgentError` if the secret exists but cannot be read."""
@@ -91,7 +109,8 @@ class WorkspaceSecrets:
         except Conflict as error:
             raise AgentError(error.message, code=error.code, hint=error.hint) from error
         if stored is not None:
-            return stored
+            uses = [] if stored.origin else self.store.list_uses(workspace_id, [name])
+            return replace(stored, use=uses[0]) if uses else stored
         value = self.fallback.get_secret(name, workspace_id)
         return None if value is None else ResolvedSecret(name, value)
 

@@ -8,7 +8,8 @@ from oah.core.model.ids import WorkspaceId
 from oah.core.model.runs.run import RecoveryStrategy
 from oah.core.model.storage.home import worktree_from_dict
 from oah.core.policy.access import admission
-from oah.errors import InvalidRequest, NotFound
+from oah.core.policy.access.workspace_bounds import validate_bounds
+from oah.errors import NotFound
 from oah.ports.clock import Ids
 from oah.ports.store.protocol import AccessStore
 from oah.services.runs.sessions import check_worktree
@@ -25,15 +26,6 @@ SELF_MANAGED = frozenset(
     }
 )
 """The fields that a workspace's own administrator may change. The others decide its share of the fleet."""
-
-_MAX_LIMIT = 1_000_000_000
-_MAX_RATE = 1_000_000
-_BOUNDS = {
-    "idle_session_days": (1, 36_500),
-    "recovery_max_attempts": (0, 1_000),
-    "runs_per_minute": (1, _MAX_RATE),
-    "runs_burst": (1, _MAX_RATE),
-}
 
 
 def create(
@@ -52,7 +44,7 @@ def create(
 ) -> Workspace:
     """Create a workspace. Raises `InvalidRequest`, or `Conflict` if the name is taken."""
     admission.validate_name(name, field_name="workspace")
-    _validate_bounds(
+    validate_bounds(
         {
             "weight": weight,
             "max_active_runs": max_active_runs,
@@ -78,27 +70,12 @@ def create(
 
 def update(store: AccessStore, workspace: WorkspaceId, changes: Mapping[str, Any], *, by: str = "system") -> Workspace:
     """Update a workspace's limits, policies and default worktree. Raises `NotFound` or `InvalidRequest`."""
-    _validate_bounds(
-        {
-            name: value
-            for name, value in changes.items()
-            if name not in ("recovery_strategy", "answers", "worktree", "defaults", "allowed_hosts")
-        }
-    )
+    validate_bounds(changes)
     worktree = worktree_from_dict(changes.get("worktree"))
     if worktree is not None:
         check_worktree(worktree)
         changes = {**changes, "worktree": worktree.to_dict()}
     return store.update_workspace(workspace, dict(changes), by=by)
-
-
-def _validate_bounds(values: Mapping[str, int | None]) -> None:
-    for name, value in values.items():
-        if name == "weight" and (value is None or not 1 <= value <= 1000):
-            raise InvalidRequest("weight must be 1 to 1000")
-        minimum, maximum = _BOUNDS.get(name, (0, _MAX_LIMIT))
-        if name != "weight" and value is not None and not minimum <= value <= maximum:
-            raise InvalidRequest(f"{name} must be {minimum} to {maximum}, or null to use the default")
 
 
 def resolve(store: AccessStore, named: str | None, bound_to: WorkspaceId | None) -> WorkspaceId:

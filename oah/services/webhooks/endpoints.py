@@ -21,7 +21,6 @@ log = logging.getLogger(__name__)
 TASK = "webhook"
 """Task name for webhook delivery, handled by `DeliverWebhook`."""
 NON_NULLABLE_FIELDS = ("url", "events", "timeout_seconds", "secret", "active")
-MAX_WEBHOOK_TIMEOUT = timedelta(seconds=30)
 MAX_SECRET_OVERLAP = timedelta(days=30)
 
 
@@ -52,9 +51,11 @@ def create(
     description: str | None,
     timeout_seconds: float | None,
     secret: str | None,
+    secret_name: str | None = None,
+    include_reply: bool = False,
     by: str,
 ) -> CreatedWebhook:
-    """Create a webhook.
+    """Create a webhook. `secret_name` names the stored secret from which `secret` comes, if any.
 
     Raises `NotFound`, or `InvalidRequest` with a code such as `invalid_url`, `address_refused` or `unknown_event`.
     """
@@ -70,6 +71,8 @@ def create(
             events=webhooks.validate_subscription(events),
             timeout=options.get("timeout", limits.timeout),
             description=description,
+            secret_name=secret_name,
+            include_reply=include_reply,
             by=by,
         )
     )
@@ -87,6 +90,8 @@ def update(
 ) -> Webhook:
     """Update the given fields. Raises the same errors as `create`."""
     validated = _validate_fields(changes, limits)
+    if "secret" in validated:
+        validated.setdefault("secret_name", None)
     if (seconds := validated.pop("secret_overlap_seconds", None)) is not None:
         if "secret" not in validated:
             raise InvalidRequest("secret_overlap_seconds requires a new secret")
@@ -110,14 +115,8 @@ def _validate_fields(changes: Mapping[str, Any], limits: Limits) -> dict[str, An
     if "secret" in validated:
         signatures.decode_secret(validated["secret"])
     if "timeout_seconds" in validated:
-        validated["timeout"] = _validate_timeout(validated.pop("timeout_seconds"))
+        validated["timeout"] = webhooks.validate_timeout(validated.pop("timeout_seconds"))
     return validated
-
-
-def _validate_timeout(seconds: float) -> timedelta:
-    if not 0.1 <= seconds <= MAX_WEBHOOK_TIMEOUT.total_seconds():
-        raise InvalidRequest(f"timeout_seconds must be 0.1 to {MAX_WEBHOOK_TIMEOUT.total_seconds():g}")
-    return timedelta(seconds=seconds)
 
 
 def send_test(

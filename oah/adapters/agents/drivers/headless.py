@@ -23,11 +23,11 @@ from oah.core.dialogue.input.injection import InputRejection, plan_injection
 from oah.core.dialogue.marker import find_input_error
 from oah.core.dialogue.outcome import TurnFacts
 from oah.core.dialogue.terminal.text import BoundedOutput, strip_escapes
-from oah.core.dialogue.transcripts.json_paths import parse_documents
 from oah.core.dialogue.turn_log import TurnLog, find_provider_error
 from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.providers.provider_error import ProviderError, classify_provider_error
 from oah.core.model.runs.result_source import ResultSource
+from oah.core.parsing.json_paths import parse_documents
 from oah.errors import AgentError, Broken, Unavailable
 from oah.files.confined import ConfinedFile
 from oah.ports.agent import MAX_RESULT_BYTES, AgentSpec, TurnControl, TurnRequest, TurnResult, TurnStatus

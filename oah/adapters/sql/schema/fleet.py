@@ -131,12 +131,17 @@ schedules = Table(
     Column("created_by", Text, nullable=False),
     Column("created_at", Timestamp, nullable=False),
     Column("updated_at", Timestamp, nullable=False),
+    # These are set if a webhook fires the schedule. A constraint then forbids `next_at` and `session_id`.
+    Column("key_from", Text),
+    Column("max_per_hour", Integer),
+    Column("webhook_secret", Text),
     Index("ux_schedules_workspace_id_name", "workspace_id", "name", unique=True),
 )
 FIRING = "NOT paused AND next_at IS NOT NULL"
 Index("ix_schedules_next_at", schedules.c.next_at, postgresql_where=text(FIRING), sqlite_where=text(FIRING))
 
-# One row per fire time. The primary key prevents duplicate firings.
+# One row per fire time or delivery. The primary key prevents duplicate firings. A delivery that has started a run has
+# its body's digest in `idempotency_key`.
 schedule_firings = Table(
     "schedule_firings",
     metadata,

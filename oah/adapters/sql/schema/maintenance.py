@@ -140,6 +140,9 @@ webhooks = Table(
     # During a rotation, deliveries also carry a signature made with the previous secret.
     Column("previous_secret", Text),
     Column("previous_secret_until", Timestamp),
+    # The stored secret of which `secret` is a copy. Setting that secret also sets the copy.
+    Column("secret_name", Text),
+    Column("include_reply", Boolean, nullable=False, server_default=text("false")),
     Index("ix_webhooks_workspace_id", "workspace_id"),
 )
 # Every settle batch checks whether any webhook is active.

@@ -171,7 +171,7 @@ class DeliveryRepository(Repository):
                 .with_for_update(skip_locked=True)
             ).all()
             until = now_plus_us((webhook.timeout + hold) // MICROSECOND)
-            claimed = tuple(_begin_attempt(connection, row, timestamp, until, console_url) for row in rows)
+            claimed = tuple(_begin_attempt(connection, webhook, row, timestamp, until, console_url) for row in rows)
             unexpired = case((webhooks.c.previous_secret_until > now(), webhooks.c.previous_secret))
             secret, previous = connection.execute(
                 select(webhooks.c.secret, unexpired).where(webhooks.c.id == webhook_id)
@@ -268,12 +268,12 @@ def _time_until_due(connection: Connection, webhook: Webhook) -> timedelta | Non
 
 
 def _begin_attempt(
-    connection: Connection, row: Any, timestamp: datetime, until: Any, console_url: str
+    connection: Connection, webhook: Webhook, row: Any, timestamp: datetime, until: Any, console_url: str
 ) -> ClaimedDelivery:
     tries = row.attempts + 1
     log = [_mark_if_interrupted(entry) for entry in decode_objects(row.log)]
     log.append({"try": tries, "at": _format_timestamp(timestamp), "outcome": SENDING})
-    body = row.body or build_webhook_payload(connection, row.id, console_url)
+    body = row.body or build_webhook_payload(connection, row.id, console_url, include_reply=webhook.include_reply)
     connection.execute(
         update(webhook_deliveries)
         .where(webhook_deliveries.c.id == row.id)

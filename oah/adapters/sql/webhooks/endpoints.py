@@ -22,9 +22,11 @@ from oah.ports.store.webhooks import NewWebhook, Webhook
 
 COLUMNS = (
     "id", "workspace_id", "url", "events", "description", "active", "timeout_ms", "failures", "not_before",
-    "off_reason", "created_by", "created_at",
+    "off_reason", "created_by", "created_at", "secret_name", "include_reply",
 )  # fmt: skip
-UPDATABLE_FIELDS = frozenset({"url", "events", "description", "active", "timeout", "secret", "secret_overlap"})
+UPDATABLE_FIELDS = frozenset(
+    {"url", "events", "description", "active", "timeout", "secret", "secret_name", "secret_overlap", "include_reply"}
+)
 PENDING = webhook_deliveries.c.state == text("'pending'")
 MILLISECOND = timedelta(milliseconds=1)
 
@@ -45,6 +47,8 @@ class WebhookRepository(Repository):
                     workspace_id=webhook.workspace_id,
                     url=webhook.url,
                     secret=webhook.secret,
+                    secret_name=webhook.secret_name,
+                    include_reply=webhook.include_reply,
                     events=list(webhook.events),
                     description=webhook.description,
                     timeout_ms=webhook.timeout // MILLISECOND,
@@ -99,7 +103,7 @@ class WebhookRepository(Repository):
                 connection.execute(update(webhook_deliveries).where(*conditions).values(next_at=now()))
             if values:
                 connection.execute(update(webhooks).where(webhooks.c.id == webhook_id).values(**values))
-                shown = {name: value for name, value in changes.items() if name in ("url", "active")}
+                shown = {name: value for name, value in changes.items() if name in ("url", "active", "include_reply")}
                 changed = {"changed": sorted(changes), **shown}
                 audit_webhook(connection, before, by, "changed", **changed)
             return read_webhook(connection, webhook_id, None)
@@ -131,7 +135,7 @@ def webhook_from_row(row: Sequence[Any]) -> Webhook:
     """Build a webhook from a row in `COLUMNS` order."""
     (
         webhook_id, workspace_id, url, events, description, active, timeout_ms, failures, not_before, off_reason,
-        created_by, created_at,
+        created_by, created_at, secret_name, include_reply,
     ) = row  # fmt: skip
     return Webhook(
         id=webhook_id,
@@ -145,6 +149,8 @@ def webhook_from_row(row: Sequence[Any]) -> Webhook:
         created_at=to_datetime(created_at),
         failures=failures,
         off_reason=off_reason,
+        secret_name=secret_name,
+        include_reply=bool(include_reply),
         not_before=to_optional_datetime(not_before),
     )
 

@@ -15,7 +15,6 @@ from oah.api.schemas.requests import (
     PathId,
     ReservationBody,
     WorkspaceBody,
-    WorkspaceChanges,
     key_id,
     validate_id,
 )
@@ -29,6 +28,7 @@ from oah.core.policy.access.sign_in import MAX_NAME_LENGTH, parse_person
 from oah.core.policy.sessions.defaults import AGENT_FIELDS
 from oah.core.specs.base import Body
 from oah.core.specs.session import SessionDefaults
+from oah.core.specs.workspace import WorkspaceChanges
 from oah.errors import Forbidden, InvalidRequest, NotFound
 from oah.services.access import api_keys, workspaces
 from oah.services.dispatch.caps import try_sync_limits

@@ -6,19 +6,26 @@ from fastapi import APIRouter, Query
 from pydantic import Field
 from starlette.responses import Response
 
-from oah.api.auth import Caller, needs_scope
+from oah.api.auth import Caller, Principal, needs_scope, require_scope
 from oah.api.openapi.responses import returns, returns_page
 from oah.api.schemas.requests import Cursor, Filter, Limit, PathId
 from oah.api.schemas.responses import format_timestamp, json_response, page_response
-from oah.api.state import ApiStateDep
+from oah.api.state import ApiState, ApiStateDep
 from oah.core import documents
+from oah.core.model.access.secret_use import SecretUser
 from oah.core.model.access.workspace import Scope
+from oah.core.model.ids import WorkspaceId
 from oah.core.specs.base import Body, Number
+from oah.core.specs.repository import SecretName
+from oah.errors import InvalidRequest
 from oah.ports.store.webhooks import DeliveryState, Webhook, WebhookDelivery
 from oah.services.access import workspaces
 from oah.services.webhooks import endpoints as webhooks
 
 router = APIRouter(prefix="/v1", tags=["webhooks"])
+
+_SECRET_NAME = "Name of a stored secret to sign with, instead of `secret`. This needs the scope `manage`."
+_INCLUDE_REPLY = "Whether the events that end a run have its reply."
 
 
 class WebhookBody(Body):
@@ -32,6 +39,8 @@ class WebhookBody(Body):
     description: str | None = Field(default=None, description="Free text that states its purpose.")
     timeout_seconds: Number | None = Field(default=None, description="Time allowed for the receiver to respond.")
     secret: str | None = Field(default=None, description="Signing secret.")
+    secret_name: SecretName | None = Field(default=None, description=_SECRET_NAME)
+    include_reply: bool = Field(default=False, description=_INCLUDE_REPLY)
 
 
 class WebhookChanges(Body):
@@ -44,6 +53,8 @@ class WebhookChanges(Body):
     description: str | None = Field(default=None, description="Free text that states its purpose.")
     timeout_seconds: Number = Field(default=0, description="Time allowed for the receiver to respond.")
     secret: str = Field(default="", description="Signing secret.")
+    secret_name: SecretName = Field(default="", description=_SECRET_NAME)
+    include_reply: bool = Field(default=False, description=_INCLUDE_REPLY)
     secret_overlap_seconds: Number = Field(
         default=0, description="How long deliveries are also signed with the secret that `secret` replaces."
     )
@@ -52,22 +63,36 @@ class WebhookChanges(Body):
 
 @router.post("/webhooks", **returns(documents.NewWebhook, 201), **needs_scope(Scope.OPERATE))
 def create_webhook(body: WebhookBody, api_state: ApiStateDep, caller: Caller) -> Response:
-    """Create a webhook. Its secret is returned only in this response."""
+    """Create a webhook. Its secret is returned only in this response, and a stored one is never returned."""
     context = api_state.context
+    workspace_id = workspaces.resolve(context.store.access, body.workspace, caller.workspace_id)
     created = webhooks.create(
         context.store.webhooks,
         context.ids,
         context.webhooks,
-        workspace_id=workspaces.resolve(context.store.access, body.workspace, caller.workspace_id),
+        workspace_id=workspace_id,
         url=body.url,
         events=body.events,
         description=body.description,
         timeout_seconds=body.timeout_seconds,
-        secret=body.secret,
+        secret=_read_secret(api_state, caller, workspace_id, body) if body.secret_name else body.secret,
+        secret_name=body.secret_name,
+        include_reply=body.include_reply,
         by=caller.actor,
     )
     headers = {"location": f"/v1/webhooks/{created.webhook.id}", "cache-control": "no-store"}
-    return json_response({**webhook_document(created.webhook), "secret": created.secret}, 201, headers)
+    shown = "" if body.secret_name else created.secret
+    return json_response({**webhook_document(created.webhook), "secret": shown}, 201, headers)
+
+
+def _read_secret(
+    api_state: ApiState, caller: Principal, workspace_id: WorkspaceId, body: WebhookBody | WebhookChanges
+) -> str:
+    """Return the value of the stored secret that a request names."""
+    if body.secret:
+        raise InvalidRequest("specify either secret or secret_name, not both")
+    require_scope(caller, Scope.MANAGE)  # Naming a secret takes it away from all sessions.
+    return api_state.context.secrets.read_proof(workspace_id, body.secret_name or "", SecretUser.WEBHOOK)
 
 
 @router.get("/webhooks", **returns_page(documents.Webhook), **needs_scope(Scope.OPERATE))
@@ -96,6 +121,9 @@ def update_webhook(webhook_id: PathId, body: WebhookChanges, api_state: ApiState
     """Update a webhook. Reactivating it makes its pending deliveries due immediately."""
     context = api_state.context
     changes = body.model_dump(exclude_unset=True)
+    if body.secret_name:
+        workspace_id = context.store.webhooks.get_webhook(webhook_id, caller.workspace_id).workspace_id
+        changes["secret"] = _read_secret(api_state, caller, workspace_id, body)
     return json_response(
         webhook_document(
             webhooks.update(
@@ -178,6 +206,8 @@ def webhook_document(webhook: Webhook) -> documents.Webhook:
         "events": list(webhook.events),
         "description": webhook.description,
         "timeout_seconds": webhook.timeout.total_seconds(),
+        "secret_name": webhook.secret_name,
+        "include_reply": webhook.include_reply,
         "active": webhook.active,
         "off_reason": webhook.off_reason,
         "failures": webhook.failures,

@@ -67,7 +67,7 @@ def _set(
     warnings = entries.store(name, before, normalize(overlay(remaining, given)))
     stored = entries.read_all()
     changes = list_changes(before, stored[name])
-    entries.warn_of_mistakes({name: given}, stored)
+    entries.warn_of_mistakes([given], stored)
     if as_json:
         emit_json({"name": name, "changes": list(map(asdict, changes)), "warnings": warnings})
         return

@@ -171,7 +171,7 @@ def _print_outcome(result: documents.RunResult, *, has_check: bool) -> None:
 def export(connection: Connection, /, *, workspace: str | None, as_json: bool) -> None:
     """Print all repositories and watches as a file for `oah apply`. Secrets appear by name."""
     entries = RepositoryEntries(connection.client, workspace).read_all()
-    warn_of_plain_credentials(entries)
+    warn_of_plain_credentials(entries.values())
     if as_json:
         emit_json({"repositories": entries})
     else:

@@ -38,6 +38,10 @@ _DELIVERY_COLUMNS: Sequence[Column[documents.WebhookDelivery]] = (
     ("AGE", lambda item: format_age(item.get("created_at"))),
 )
 _POLL_SECONDS = 0.2
+_secret_name_option = click.option("--secret-name", metavar="NAME", help="Sign with this stored secret instead.")
+_reply_option = click.option(
+    "--include-reply/--no-include-reply", default=None, help="Add the run's reply to the events that end a run."
+)
 
 
 @click.group()
@@ -56,33 +60,22 @@ def webhook() -> None:
 @click.option("--description", help="Description of the webhook's purpose.")
 @click.option("--timeout", type=DURATION, help="Timeout for each delivery attempt. Default: 10s.")
 @click.option("--secret", help="Signing secret. Default: generated.")
+@_secret_name_option
+@_reply_option
 @workspace_option
 @json_option
 @pass_connection
-def create(
-    connection: Connection,
-    /,
-    url: str,
-    *,
-    events: tuple[str, ...],
-    description: str | None,
-    timeout: float | None,
-    secret: str | None,
-    workspace: str | None,
-    as_json: bool,
-) -> None:
+def create(connection: Connection, /, url: str, *, events: tuple[str, ...], as_json: bool, **options: Any) -> None:
     """Create a webhook and print its secret.
 
-    The secret is shown only once.
+    The secret is shown only once. A stored secret is never shown.
     """
-    options = omit_unset(
-        description=description, timeout=timeout, secret=secret, workspace=workspace, events=events or None
-    )
-    created = connection.client.create_webhook(url, **options)
+    created = connection.client.create_webhook(url, **omit_unset(events=events or None, **options))
     if as_json:
         emit_json(created)
-    else:
-        click.echo(f"{created['id']} {created['url']}", err=True)
+        return
+    click.echo(f"{created['id']} {created['url']}", err=True)
+    if created["secret"]:
         click.echo(created["secret"])
 
 
@@ -111,6 +104,8 @@ def show(connection: Connection, /, webhook_id: str, *, as_json: bool) -> None:
 @click.option("--description", help="Description of the webhook's purpose.")
 @click.option("--timeout", type=DURATION, help="New timeout for each delivery attempt.")
 @click.option("--secret", help="New signing secret.")
+@_secret_name_option
+@_reply_option
 @click.option("--overlap", "secret_overlap_seconds", type=DURATION, help="Also sign with the old secret for this long.")
 @click.option("--on/--off", "active", default=None, help="Enable or disable the webhook.")
 @json_option

@@ -7,10 +7,10 @@ from pydantic import field_validator, model_validator
 
 from oah.core.dialogue.config.fields import HomePath, Selector, SomeStrings, Strings, parse_table
 from oah.core.dialogue.screens.classify import Pattern
-from oah.core.dialogue.transcripts.json_paths import parse_selector
 from oah.core.dialogue.transcripts.reply import TranscriptReplyRules
 from oah.core.dialogue.transcripts.resume_rules import REF_PLACEHOLDER, ResumeRules
 from oah.core.dialogue.transcripts.validation import TranscriptRules, parse_id_path
+from oah.core.parsing.json_paths import parse_selector
 from oah.core.parsing.validation import Schema
 from oah.errors import InvalidRequest
 

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from oah.core.dialogue.transcripts.json_paths import parse_selector
+from oah.core.parsing.json_paths import parse_selector
 from oah.core.parsing.validation import Schema, validate
 
 

@@ -13,10 +13,10 @@ from oah.core.dialogue.input.injection import InjectionRules
 from oah.core.dialogue.screens.classify import ComposerRule, DialogRule, Pattern, ScreenRules
 from oah.core.dialogue.screens.reply import ReplyRules
 from oah.core.dialogue.screens.turn import TurnRules
-from oah.core.dialogue.transcripts.json_paths import JsonSelector, parse_selector
 from oah.core.dialogue.transcripts.reply import TranscriptReplyRules
 from oah.core.dialogue.transcripts.resume_rules import ResumeRules
 from oah.core.model.runs.question import Choice
+from oah.core.parsing.json_paths import JsonSelector, parse_selector
 
 Compile = Callable[[str], Pattern]
 

@@ -2,7 +2,7 @@
 
 from oah.core.dialogue.protocol.fields import Json, get_text
 from oah.core.dialogue.protocol.rules import ProtocolRules
-from oah.core.dialogue.transcripts.json_paths import parse_selector
+from oah.core.parsing.json_paths import parse_selector
 
 ACTIVITY_UPDATE = "oah_activity_update"
 """The update with which a direct client reports `is_working`. ACP has none for that."""

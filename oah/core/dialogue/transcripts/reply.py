@@ -10,8 +10,8 @@ HOME that contains `{ref}`, and defaults to `resume.record`.
 from dataclasses import dataclass
 
 from oah.core.dialogue.terminal.screen import fold_text
-from oah.core.dialogue.transcripts.json_paths import JsonSelector
 from oah.core.dialogue.transcripts.validation import parse_transcript_line
+from oah.core.parsing.json_paths import JsonSelector
 
 SUFFIX_MATCH_LENGTH = 40
 """Number of trailing folded characters that must match. A shorter reply must match in full."""

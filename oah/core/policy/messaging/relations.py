@@ -10,7 +10,7 @@ from dataclasses import replace
 from oah.core.model.ids import RunId
 from oah.core.model.runs.run import Run, RunKind
 from oah.core.model.sessions.session import Session
-from oah.core.options import AUTOMATIC_REVIEW, NEEDS_RELEASE
+from oah.core.options import AUTOMATIC_REVIEW, NEEDS_RELEASE, WEBHOOK_SCHEDULE
 from oah.core.policy.access.admission import AdmissionRules
 from oah.core.policy.delegation.inheritance import AGENT_ARGUMENTS, limit_to_ancestors, pick_provider_variables
 from oah.core.policy.sessions.rights import list_excess_rights
@@ -28,7 +28,7 @@ def require_reach(
     """
     if not {each.id for each in sender}.isdisjoint(each.id for each in recipient):
         return
-    if any(AUTOMATIC_REVIEW in each.options or NEEDS_RELEASE in each.options for each in sender):
+    if any(mark in each.options for each in sender for mark in (AUTOMATIC_REVIEW, NEEDS_RELEASE, WEBHOOK_SCHEDULE)):
         message = "a session that works on an outsider's text can message only its own children"
         raise Forbidden(message, code="message_refused")
     target = limit_to_ancestors(recipient, rules)

@@ -35,6 +35,8 @@ WEBHOOK_EVENTS: tuple[str, ...] = (
 """Events available to webhooks. High-frequency events are available only through event streams."""
 EVENT_GROUPS = ("run.*", "dead_letter.*")
 DEFAULT_EVENTS: tuple[str, ...] = (*RUN_END_EVENTS, EventType.RUN_QUARANTINED, "dead_letter.*")
+MIN_TIMEOUT_SECONDS = 0.1
+MAX_TIMEOUT_SECONDS = 30
 
 _WEBHOOK_EVENT_SET = frozenset(WEBHOOK_EVENTS)
 OUTBOX = "outbox"
@@ -56,6 +58,13 @@ def validate_subscription(events: Iterable[str] | None) -> tuple[str, ...]:
         if event not in _WEBHOOK_EVENT_SET and event not in EVENT_GROUPS:
             raise InvalidRequest(f"unsupported webhook event '{event[:80]}'", code="unknown_event", hint=_hint())
     return requested
+
+
+def validate_timeout(seconds: float) -> timedelta:
+    """Return the time that a receiver has to respond. Raises `InvalidRequest`."""
+    if not MIN_TIMEOUT_SECONDS <= seconds <= MAX_TIMEOUT_SECONDS:
+        raise InvalidRequest(f"timeout_seconds must be {MIN_TIMEOUT_SECONDS} to {MAX_TIMEOUT_SECONDS}")
+    return timedelta(seconds=seconds)
 
 
 def _hint() -> str:

@@ -23,6 +23,7 @@ class FruitlessFirings:
         outcome: The outcome of the latest one.
         detail: The explanation of the latest one.
         last_run: The schedule's latest run, if it has had one.
+        has_webhook: Whether a webhook fires the schedule. Its skips are not due to a run, and it cannot be triggered.
     """
 
     schedule_id: str
@@ -33,6 +34,7 @@ class FruitlessFirings:
     outcome: FiringOutcome
     detail: str | None
     last_run: RunId | None
+    has_webhook: bool = False
 
 
 def find_stalled_schedules(found: Iterable[FruitlessFirings], now: datetime) -> Iterator[DetectedProblem]:
@@ -41,10 +43,11 @@ def find_stalled_schedules(found: Iterable[FruitlessFirings], now: datetime) -> 
         is_skipping = each.outcome is FiringOutcome.SKIPPED
         if is_skipping and (each.count < MIN_SKIPS or now - each.since < MIN_SKIPPING_TIME):
             continue
-        if is_skipping and each.last_run is not None:
+        if is_skipping and each.last_run is not None and not each.has_webhook:
             diagnosis = format_command("run", "show", each.last_run)
         else:
             diagnosis = format_command("schedule", "firings", each.schedule_id)
+        remedies = () if each.has_webhook else (format_command("schedule", "trigger", each.schedule_id),)
         yield DetectedProblem(
             kind=ProblemKind.STALLED_SCHEDULE,
             cause=each.outcome.value,
@@ -54,5 +57,5 @@ def find_stalled_schedules(found: Iterable[FruitlessFirings], now: datetime) -> 
             runs=each.count,
             summary=f"schedule {each.name} in workspace {each.workspace} produced no run in its last {each.count} "
             f"firing(s). The latest was {each.outcome}: {each.detail or 'no reason is recorded'}",
-            commands=(diagnosis, format_command("schedule", "trigger", each.schedule_id)),
+            commands=(diagnosis, *remedies),
         )

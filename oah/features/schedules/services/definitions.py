@@ -8,6 +8,7 @@ from functools import partial
 from itertools import count
 from typing import Any
 
+from oah.core.model.access.secret_use import SecretUse, SecretUser
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.core.model.runs.overlap import Overlap
 from oah.core.model.sessions.session import Session, SessionState
@@ -16,12 +17,15 @@ from oah.core.policy.delegation.inheritance import pick_provider_variables
 from oah.core.policy.runs.cron_steps import refuse_long_steps
 from oah.core.policy.sessions.keys import keep_omitted_restrictions
 from oah.core.policy.sessions.settings import apply_columns, read_settings, to_columns
+from oah.core.policy.webhooks.reserved_secrets import require_unreserved
+from oah.core.policy.webhooks.triggers import validate_template, validate_trigger
 from oah.core.specs.run import ScheduledRun
 from oah.core.specs.session import ScheduledSession, SessionSpec
 from oah.errors import Conflict, InvalidRequest, LeaseError, Unavailable
-from oah.features.schedules.model import Firing, Schedule
+from oah.features.schedules.model import Firing, Schedule, Trigger
+from oah.features.schedules.rules.deliveries import Delivery, adopt_session, read_delivery, require_recipient
 from oah.features.schedules.services.change_firings import ChangeFirings
-from oah.features.schedules.services.cron_times import CronSimTimes
+from oah.features.schedules.services.cron_times import CronSimTimes, load_timezone
 from oah.features.schedules.sql.definitions import ScheduleRepository
 from oah.features.schedules.sql.firings import FiringRepository
 from oah.features.schedules.sql.records import DueRun, KeyedTarget, NewSchedule
@@ -50,6 +54,7 @@ class ScheduleRequest:
     session: Mapping[str, Any] | None = None
     run: Mapping[str, Any] = field(default_factory=dict)
     change: str | None = None
+    webhook: Trigger | None = None
     paused: bool = False
 
 
@@ -78,8 +83,13 @@ class ScheduleService:
         Raises `InvalidRequest` (`invalid_cron`, `unknown_timezone`, `unknown_agent`), `PayloadTooLarge`, `NotFound` or
         `Conflict` (`name_taken`).
         """
-        self.times.validate(request.cron, request.timezone)
-        refuse_long_steps(request.cron)
+        validate_trigger(request.cron, request.overlap, has_webhook=request.webhook is not None)
+        next_at = None
+        if request.webhook is None:
+            self.times.validate(request.cron, request.timezone)
+            refuse_long_steps(request.cron)
+            next_at = self.times.next(request.cron, request.timezone, after=self.database_now())
+        load_timezone(request.timezone)
         return self._schedules.create_schedule(
             NewSchedule(
                 id=self.ids.new("sch"),
@@ -89,11 +99,10 @@ class ScheduleService:
                 timezone=request.timezone,
                 overlap=request.overlap,
                 session_id=request.session_id,
-                template=self._build_template(
-                    request.workspace_id, request.session_id, request.session, request.run, request.change
-                ),
+                template=self._build_template(request),
+                webhook=request.webhook,
                 paused=request.paused,
-                next_at=self.times.next(request.cron, request.timezone, after=self.database_now()),
+                next_at=next_at,
                 by=by,
             )
         )
@@ -120,6 +129,9 @@ class ScheduleService:
         """
         admission.validate_idempotency_key(key)
         schedule = self._schedules.get_schedule(named, workspace_id)
+        if schedule.webhook is not None:
+            message = f"schedule '{schedule.name}' needs a delivery's body, so it cannot be triggered"
+            raise InvalidRequest(message, hint="post a body to the address that `oah schedule show` prints")
         due = self.prepare_firing(replace(schedule, overlap=Overlap.QUEUE), self.database_now(), by=by)
         result = self.store.open(FiringRepository).trigger(schedule, due, limits=self.limits, by=by, key=key)
         if result.accepted is not None:
@@ -142,6 +154,24 @@ class ScheduleService:
         session, run = self._prepare(template, workspace_id, schedule.session_id, by=by)
         return DueRun(fire_at=fire_at, run=run, session=session)
 
+    def prepare_delivery(
+        self, template: Mapping[str, Any], workspace_id: WorkspaceId, schedule_id: str, delivery: Delivery, *, by: str
+    ) -> DueRun:
+        """Prepare a delivery's run, and a session unless its key has one. Stores nothing, and raises `RequestError`."""
+        validate_template(template, None)
+        attachments = [*template["run"].get("attachments", ()), delivery.attachment]
+        template = {"session": template.get("session") or {}, "run": {**template["run"], "attachments": attachments}}
+        key, at = delivery.key, self.clock.now()
+        if key and (session := self.store.sessions.find_keyed_session(workspace_id, key, idempotency_key=None)):
+            require_recipient(session, schedule_id, self.rules)
+            keyed = self._build_keyed_sessions(template, workspace_id, key, by=by)
+            return self._prepare_keyed_run(template, keyed, session, at, by=by)
+        spec = ScheduledSession.parse_stored(template["session"], "session")
+        new = adopt_session(self._prepare_session(workspace_id, by, spec), schedule_id)
+        require_recipient(new, schedule_id, self.rules)
+        run = self._prepare_submit(template, workspace_id, new.id, lambda: new, by=by)
+        return DueRun(fire_at=at, run=run, session=new, new_key=key)
+
     def enqueue(self, accepted: AcceptedRun) -> None:
         """Enqueue a committed run on a best-effort basis."""
         with contextlib.suppress(Unavailable, LeaseError):  # the relay retries
@@ -152,27 +182,35 @@ class ScheduleService:
         values = dict(changes)
         if "name" in values:
             admission.validate_name(values["name"], field_name="schedule")
+        cron = values.get("cron", before.cron)
+        webhook = values.get("webhook", before.webhook)
+        if (webhook is None) != (before.webhook is None):
+            raise InvalidRequest("a schedule cannot change between a time and a webhook", hint="create another one")
+        validate_trigger(cron, Overlap(values.get("overlap", before.overlap)), has_webhook=webhook is not None)
         if "input" in values:
             values["run"] = {**(values.get("run") or before.template.get("run", {})), "input": values.pop("input")}
-        if {"run", "session", "session_id", "change"} & values.keys():
-            session = values.pop("session", None)
-            if session is not None and values.get("session_id") is None:
-                values["session_id"] = None
-            session_id = values.get("session_id", before.session_id)
-            if session is None and session_id is None:
-                session = before.template.get("session")
-            run = values.pop("run", None) or before.template.get("run", {})
-            change = values.pop("change", before.template.get("change"))
-            values["template"] = self._build_template(before.workspace_id, session_id, session, run, change)
+        if {"run", "session", "session_id", "change", "webhook"} & values.keys():
+            request = _merge_template(before, values)
+            values = {name: value for name, value in values.items() if name not in ("run", "session", "change")}
+            values["template"] = self._build_template(request)
+            if request.session_id != before.session_id:
+                values["session_id"] = request.session_id
+        if webhook is None:
+            return values | self._prepare_next_time(before, values)
+        load_timezone(values.get("timezone", before.timezone))
+        return values
+
+    def _prepare_next_time(self, before: Schedule, values: Mapping[str, Any]) -> dict[str, Any]:
+        """Validate a changed timing, and return the new `next_at` if there is one."""
         cron, timezone = values.get("cron", before.cron), values.get("timezone", before.timezone)
         resumed = before.paused and values.get("paused") is False
         ended = before.next_at is None and not values.get("paused", before.paused)  # retry a stopped schedule
-        if (cron, timezone) != (before.cron, before.timezone) or resumed or ended:
-            self.times.validate(cron, timezone)
-            values["next_at"] = self.times.next(cron, timezone, after=self.database_now())
+        if (cron, timezone) == (before.cron, before.timezone) and not (resumed or ended):
+            return {}
+        self.times.validate(cron, timezone)
         if cron != before.cron:
             refuse_long_steps(cron)
-        return values
+        return {"next_at": self.times.next(cron, timezone, after=self.database_now())}
 
     def database_now(self) -> datetime:
         """Return the database's current time."""
@@ -195,6 +233,11 @@ class ScheduleService:
         """Return the service for the template's session key, if it names one."""
         if (key := (template.get("session") or {}).get("key")) is None:
             return None
+        return self._build_keyed_sessions(template, workspace_id, key, by=by)
+
+    def _build_keyed_sessions(
+        self, template: Mapping[str, Any], workspace_id: WorkspaceId, key: str, *, by: str
+    ) -> KeyedSessions:
         spec = ScheduledSession.parse_stored(template["session"], "session")
         prepare = partial(self._prepare_session, workspace_id, by)
         return build_keyed_sessions(
@@ -249,15 +292,21 @@ class ScheduleService:
             by=by,
         )
 
-    def _build_template(
-        self,
-        workspace_id: WorkspaceId,
-        session_id: SessionId | None,
-        session: Mapping[str, Any] | None,
-        run: Mapping[str, Any],
-        change: str | None,
-    ) -> dict[str, Any]:
+    def _build_webhook_template(self, request: ScheduleRequest, webhook: Trigger) -> dict[str, Any]:
+        """Build the template of a schedule with a webhook, validating it as if a delivery arrived now."""
+        template = {"run": dict(request.run), "session": dict(request.session or {})}
+        validate_template({**template, "change": request.change}, request.session_id)
+        due = self.prepare_delivery(template, request.workspace_id, "", read_delivery("", None, b"{}"), by="")
+        assert due.session is not None  # the delivery has no key
+        require_unreserved(due.session, [SecretUse(webhook.secret, SecretUser.SCHEDULE, request.name)])
+        return template
+
+    def _build_template(self, request: ScheduleRequest) -> dict[str, Any]:
         """Build the run and session template, validating it as if the schedule fired now."""
+        if request.webhook is not None:
+            return self._build_webhook_template(request, request.webhook)
+        workspace_id, change = request.workspace_id, request.change
+        session_id, session = request.session_id, request.session
         if (session_id is None) == (session is None):
             raise InvalidRequest("a schedule needs exactly one of session_id and session (a template for new sessions)")
         if (
@@ -265,7 +314,7 @@ class ScheduleService:
             and self.store.sessions.get_session(session_id, workspace_id).state is not SessionState.OPEN
         ):
             raise Conflict(f"session {session_id} is closed and does not accept runs", code="session_closed")
-        template = {"run": dict(run), **({} if session is None else {"session": dict(session)})}
+        template = {"run": dict(request.run), **({} if session is None else {"session": dict(session)})}
         if (keyed := self._find_keyed_sessions(template, workspace_id, by="")) is not None:
             if change is not None:
                 raise InvalidRequest("a schedule for a change cannot name a session key")
@@ -279,3 +328,21 @@ class ScheduleService:
             return template
         self.changes.validate(workspace_id, {**template, "change": change})
         return {**template, "change": change}
+
+
+def _merge_template(before: Schedule, changes: Mapping[str, Any]) -> ScheduleRequest:
+    """Return a schedule with the changes that concern its template. A new `session` replaces its `session_id`."""
+    session = changes.get("session")
+    session_id = changes.get("session_id", before.session_id if session is None else None)
+    if session is None and session_id is None:
+        session = before.template.get("session")
+    return ScheduleRequest(
+        workspace_id=before.workspace_id,
+        name=before.name,
+        cron=before.cron,
+        session_id=session_id,
+        session=session,
+        run=changes.get("run") or before.template.get("run", {}),
+        change=changes.get("change", before.template.get("change")),
+        webhook=changes.get("webhook", before.webhook),
+    )

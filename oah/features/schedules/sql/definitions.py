@@ -19,18 +19,23 @@ from oah.adapters.sql.db.transaction import Repository
 from oah.adapters.sql.maintenance.keyed_schedules import STORED_KEY
 from oah.adapters.sql.schema.fleet import schedule_firings, schedules
 from oah.adapters.sql.schema.runs import workspaces
-from oah.core.model.fields import RUN_SHAPE, SESSION_FIELDS, SESSION_SHAPE
+from oah.core.model.fields import RUN_FIELDS, RUN_SHAPE, SESSION_FIELDS, SESSION_SHAPE
 from oah.core.model.ids import SessionId, WorkspaceId
 from oah.core.model.runs.overlap import Overlap
 from oah.core.model.stored import Shape, pick
 from oah.errors import Conflict, InvalidRequest, NotFound
-from oah.features.schedules.model import Schedule
+from oah.features.schedules.model import Schedule, Trigger
 from oah.features.schedules.sql.records import NewSchedule
 from oah.ports.store.types import Page
 
-UPDATABLE_FIELDS = frozenset({"name", "cron", "timezone", "overlap", "session_id", "template", "paused", "next_at"})
+UPDATABLE_FIELDS = frozenset(
+    {"name", "cron", "timezone", "overlap", "session_id", "template", "webhook", "paused", "next_at"}
+)
 _SESSION_SHAPE = Shape({*SESSION_FIELDS, "change", STORED_KEY, "update"}, SESSION_SHAPE.parts)
-_TEMPLATE = Document(schedules.c.template, Shape({"session", "run"}, {"session": _SESSION_SHAPE, "run": RUN_SHAPE}))
+_NEEDS_WEBHOOK = "require_webhook"
+"""A restriction in the stored run of a schedule with a webhook. An earlier release refuses to submit that run."""
+_RUN_SHAPE = Shape({*RUN_FIELDS, "class", _NEEDS_WEBHOOK}, RUN_SHAPE.parts)
+_TEMPLATE = Document(schedules.c.template, Shape({"session", "run"}, {"session": _SESSION_SHAPE, "run": _RUN_SHAPE}))
 _PARTS = {"session": SESSION_TEMPLATE, "run": RUN_TEMPLATE}
 
 
@@ -66,12 +71,13 @@ class ScheduleRepository(Repository):
                 timezone=schedule.timezone,
                 overlap=schedule.overlap.value,
                 session_id=schedule.session_id,
-                template=_encode(schedule.template),
+                template=_encode(schedule.template, has_webhook=schedule.webhook is not None),
                 paused=schedule.paused,
                 next_at=schedule.next_at,
                 created_by=schedule.by,
                 created_at=now(),
                 updated_at=now(),
+                **_encode_trigger(schedule.webhook),
             )
             try:
                 connection.execute(statement)
@@ -113,7 +119,7 @@ class ScheduleRepository(Repository):
         by: str,
         seen: datetime | None = None,
     ) -> Schedule:
-        """Update `name`, `cron`, `timezone`, `overlap`, `session_id`, `template`, `paused` or `next_at`.
+        """Update some of `UPDATABLE_FIELDS`.
 
         If given, `seen` must match the row's `updated_at`. Raises NotFound, or Conflict `name_taken` or
         `schedule_changed`.
@@ -124,6 +130,8 @@ class ScheduleRepository(Repository):
         require_storable(by=by, **{name: values.get(name) for name in ("name", "cron", "timezone")})
         if "overlap" in values:
             values["overlap"] = Overlap(values["overlap"]).value
+        if "webhook" in values:
+            values |= _encode_trigger(values.pop("webhook"))
         with self._database.write() as connection:
             before = _get_schedule(connection, schedule_id, workspace_id, lock=True)
             if seen is not None and before.updated_at != seen:
@@ -131,7 +139,8 @@ class ScheduleRepository(Repository):
             if values.get("name", before.name) != before.name:
                 _require_unused_name(connection, before.workspace_id, values["name"])
             if "template" in values:
-                values["template"] = _TEMPLATE.over_row(connection, {"id": before.id}, _encode(values["template"]))
+                template = _encode(values["template"], has_webhook=before.webhook is not None)
+                values["template"] = _TEMPLATE.over_row(connection, {"id": before.id}, template)
             statement = update(schedules).where(schedules.c.id == before.id).values(**values, updated_at=now())
             try:
                 connection.execute(statement)
@@ -194,6 +203,7 @@ def schedule_from_row(row: RowMapping) -> Schedule:
         overlap=Overlap(row["overlap"]),
         session_id=None if row["session_id"] is None else SessionId(row["session_id"]),
         template=_decode(decode_object(row["template"]) or {}),
+        webhook=_decode_trigger(row),
         paused=bool(row["paused"]),
         next_at=to_optional_datetime(row["next_at"]),
         last_at=to_optional_datetime(row["last_at"]),
@@ -209,12 +219,26 @@ def audit_schedule(connection: Connection, schedule: Schedule, by: str, action: 
     write_audit_entries(connection, [build_audit_entry(by, f"schedule.{action}", schedule.id, audit_data)])
 
 
-def _encode(template: Mapping[str, Any]) -> dict[str, Any]:
+def _encode_trigger(trigger: Trigger | None) -> dict[str, Any]:
+    if trigger is None:
+        return {}
+    return {"webhook_secret": trigger.secret, "key_from": trigger.key_from, "max_per_hour": trigger.max_per_hour}
+
+
+def _decode_trigger(row: RowMapping) -> Trigger | None:
+    if row["webhook_secret"] is None:
+        return None
+    return Trigger(secret=row["webhook_secret"], key_from=row["key_from"], max_per_hour=row["max_per_hour"])
+
+
+def _encode(template: Mapping[str, Any], *, has_webhook: bool) -> dict[str, Any]:
     """Encode a schedule's template for storage.
 
     A change's name goes among the session's fields, where an earlier release refuses it instead of ignoring it.
     """
     stored = {**template} | {name: part.encode(template[name]) for name, part in _PARTS.items() if template.get(name)}
+    if has_webhook:
+        stored["run"] = {**stored["run"], _NEEDS_WEBHOOK: True}
     if "change" in stored:
         stored["session"] = {**stored["session"], "change": stored.pop("change")}
     if "key" in (stored.get("session") or ()):
@@ -223,6 +247,8 @@ def _encode(template: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _decode(stored: Mapping[str, Any]) -> dict[str, Any]:
+    if isinstance(run := stored.get("run"), dict):
+        stored = {**stored, "run": {name: value for name, value in run.items() if name != _NEEDS_WEBHOOK}}
     if isinstance(session := stored.get("session"), dict) and STORED_KEY in session:
         template = _decode(
             {**stored, "session": {name: value for name, value in session.items() if name != STORED_KEY}}

@@ -8,23 +8,32 @@ from typing import Any
 from sqlalchemy import Connection, RowMapping, Select, case, delete, exists, false, func, select, text, update
 
 from oah.adapters.sql.changes import put_firing
-from oah.adapters.sql.columns import now
+from oah.adapters.sql.columns import MICROSECOND, now
 from oah.adapters.sql.db.decoding import decode_readable, row_decoder
 from oah.adapters.sql.db.errors import translate_sql_error
 from oah.adapters.sql.db.rows import to_datetime, to_optional_datetime
 from oah.adapters.sql.db.text import sanitize_optional_text
 from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs import transitions
+from oah.adapters.sql.runs.session_keys import locked_key
 from oah.adapters.sql.runs.session_settings import give_own_settings
-from oah.adapters.sql.runs.sessions import insert_session
+from oah.adapters.sql.runs.sessions import insert_keyed_session, insert_session
 from oah.adapters.sql.runs.submit import submit_in_transaction
 from oah.adapters.sql.schema.fleet import FIRING, schedule_firings, schedules
 from oah.adapters.sql.schema.runs import ACTIVE, runs
 from oah.core.model.ids import RunId, WorkspaceId
 from oah.core.model.runs.overlap import Overlap
 from oah.core.model.runs.run import RunStatus
-from oah.errors import NotFound, RequestError
+from oah.core.model.sessions.session import Session
+from oah.errors import Conflict, NotFound, RequestError
 from oah.features.schedules.model import WITH_RUN, Firing, FiringOutcome, Schedule, build_refused_firing
+from oah.features.schedules.rules.deliveries import (
+    LIMIT_WINDOW,
+    REPEAT_WINDOW,
+    Delivery,
+    RecentDeliveries,
+    find_obstacle,
+)
 from oah.features.schedules.rules.stalled import FruitlessFirings
 from oah.features.schedules.sql.definitions import audit_schedule, schedule_from_row
 from oah.features.schedules.sql.fruitless import read_fruitless_firings
@@ -164,16 +173,70 @@ class FiringRepository(Repository):
             audit_schedule(connection, schedule, by, "triggered", **details)
             return FireResult(firings=[firing], accepted=accepted)
 
+    def deliver(
+        self, schedule: Schedule, delivery: Delivery, due: DueRun | RequestError, *, limits: SubmitLimits, keep: int
+    ) -> FireResult:
+        """Decide on a delivery under the schedule's lock, and write its session, its run and its firing atomically.
+
+        `due` is the prepared run, or the reason why there can be none. Raises NotFound. Raises Conflict, and writes
+        nothing, if the schedule or the holder of the session key has changed since the run was prepared.
+        """
+        with self._transaction() as transaction:
+            connection = transaction.connection
+            if _lock_schedule(connection, schedule) != schedule.updated_at:
+                raise Conflict(f"schedule '{schedule.name}' was modified concurrently", code="schedule_changed")
+            at = _choose_time(connection, schedule)
+            if obstacle := find_obstacle(schedule, delivery, _read_recent(connection, schedule, delivery, at)):
+                outcome, detail = obstacle
+                result = FireResult(
+                    firings=[Firing(schedule_id=schedule.id, fire_at=at, outcome=outcome, detail=detail)]
+                )
+            else:
+                result = _start_delivery(transaction, schedule, due, at, limits)
+            _insert_firing(transaction, result.firings[0], delivery.digest if result.accepted else None)
+            _trim_history(connection, schedule, keep, runs_since=at - REPEAT_WINDOW)
+            return result
+
+
+def _choose_time(connection: Connection, schedule: Schedule) -> datetime:
+    """Return the database's time, or the next one that no firing of the locked schedule has."""
+    at: datetime = connection.execute(select(now())).scalar_one()
+    while _has_fired(connection, schedule, at):
+        at += MICROSECOND
+    return at
+
+
+def _read_recent(connection: Connection, schedule: Schedule, delivery: Delivery, at: datetime) -> RecentDeliveries:
+    firing = schedule_firings.c
+    started = select(firing.run_id).filter_by(schedule_id=schedule.id, outcome=FiringOutcome.SUBMITTED.value)
+    equal = started.where(firing.idempotency_key == delivery.digest, firing.fire_at > at - REPEAT_WINDOW)
+    counted = started.with_only_columns(func.count(firing.run_id)).where(firing.fire_at.between(at - LIMIT_WINDOW, at))
+    return RecentDeliveries(connection.scalar(equal.limit(1)), connection.execute(counted).scalar_one())
+
+
+def _start_delivery(
+    transaction: Transaction, schedule: Schedule, due: DueRun | RequestError, at: datetime, limits: SubmitLimits
+) -> FireResult:
+    result = due if isinstance(due, RequestError) else _submit_due_run(transaction, due, limits)
+    if isinstance(result, RequestError):
+        if result is not due and result.code in ("session_closed", "session_key_taken"):
+            raise result
+        return FireResult(firings=[build_refused_firing(schedule, at, result)], refusal=result)
+    transaction.connection.execute(update(schedules).filter_by(id=schedule.id).values(last_at=at))
+    return FireResult(firings=[_build_firing(schedule, at, FiringOutcome.SUBMITTED, result)], accepted=result)
+
 
 def _select_firings(schedule_id: str) -> Select[Any]:
     run_status = select(runs.c.status).where(runs.c.id == schedule_firings.c.run_id).scalar_subquery()
     return select(schedule_firings, run_status.label("run_status")).where(schedule_firings.c.schedule_id == schedule_id)
 
 
-def _lock_schedule(connection: Connection, schedule: Schedule) -> None:
-    found = select(schedules.c.id).where(schedules.c.id == schedule.id).with_for_update()
-    if connection.execute(found).first() is None:
+def _lock_schedule(connection: Connection, schedule: Schedule) -> datetime:
+    """Lock a schedule, and return the time of its latest change."""
+    found = select(schedules.c.updated_at).where(schedules.c.id == schedule.id).with_for_update()
+    if (updated_at := connection.scalar(found)) is None:
         raise NotFound(f"schedule '{schedule.name}' not found")
+    return to_datetime(updated_at)
 
 
 def _start(
@@ -199,13 +262,13 @@ def _submit_due_run(transaction: Transaction, due: DueRun, limits: SubmitLimits)
     savepoint = transaction.savepoint()
     try:
         if due.session is not None:
-            insert_session(transaction.connection, due.session)
+            _create_session(transaction, due.session, due.new_key)
         result = submit_in_transaction(transaction.hot, due.run, limits)
         if isinstance(result, RequestError):
             raise result
         if due.keyed is not None and due.keyed.settings is not None:
             give_own_settings(transaction.connection, due.keyed.settings, result.run.id)
-        if due.session is not None:  # a per-run session accepts no further runs
+        if due.session is not None and due.new_key is None:  # a per-run session accepts no further runs
             transitions.close_session(transaction, due.session.id)
     except Exception as error:
         mapped = translate_sql_error(error)
@@ -215,6 +278,16 @@ def _submit_due_run(transaction: Transaction, due: DueRun, limits: SubmitLimits)
         return mapped
     savepoint.commit()
     return result
+
+
+def _create_session(transaction: Transaction, session: Session, key: str | None) -> None:
+    if key is None:
+        insert_session(transaction.connection, session)
+        return
+    with locked_key(transaction, session.workspace_id, key) as holder:
+        if holder is not None:
+            raise Conflict(f"session {holder} has taken the key", code="session_key_taken")
+        insert_keyed_session(transaction, session, key)
 
 
 def _has_fired(connection: Connection, schedule: Schedule, fire_at: datetime) -> bool:
@@ -236,7 +309,8 @@ def _insert_firing(transaction: Transaction, firing: Firing, key: str | None = N
     )
 
 
-def _trim_history(connection: Connection, schedule: Schedule, keep: int) -> None:
+def _trim_history(connection: Connection, schedule: Schedule, keep: int, *, runs_since: datetime | None = None) -> None:
+    """Delete all but the newest `keep` firings, except those whose run is unfinished or began after `runs_since`."""
     kept = (
         select(schedule_firings.c.fire_at)
         .where(schedule_firings.c.schedule_id == schedule.id)
@@ -248,7 +322,9 @@ def _trim_history(connection: Connection, schedule: Schedule, keep: int) -> None
     if oldest is not None:
         old = (schedule_firings.c.schedule_id == schedule.id, schedule_firings.c.fire_at <= oldest)
         is_unfinished = exists().where(runs.c.id == schedule_firings.c.run_id, runs.c.ended_at.is_(None))
-        connection.execute(delete(schedule_firings).where(*old, ~is_unfinished))
+        has_run = schedule_firings.c.run_id.is_not(None)
+        is_recent = false() if runs_since is None else has_run & (schedule_firings.c.fire_at > runs_since)
+        connection.execute(delete(schedule_firings).where(*old, ~is_recent, ~is_unfinished))
 
 
 def _describe_due(connection: Connection, schedule: Schedule) -> DueSchedule:

@@ -8,7 +8,7 @@ from sqlalchemy import ColumnElement, Connection, Select, func, literal, select,
 from oah.adapters.sql.schema.fleet import schedule_firings, schedules
 from oah.adapters.sql.schema.runs import workspaces
 from oah.core.model.ids import WorkspaceId
-from oah.features.schedules.model import WITH_RUN, FiringOutcome
+from oah.features.schedules.model import NEEDING_NO_RUN, WITH_RUN, FiringOutcome
 from oah.features.schedules.rules.stalled import FruitlessFirings
 
 _LONG_AGO = datetime(1970, 1, 1, tzinfo=UTC)
@@ -25,7 +25,7 @@ def read_fruitless_firings(
     def select_past(name: str) -> tuple[Any, Select[Any]]:
         firings = schedule_firings.alias()
         query = select(firings.c[name]).where(firings.c.schedule_id == schedules.c.id, firings.c.fire_at <= now)
-        return firings.c, query.correlate(schedules)
+        return firings.c, query.where(firings.c.outcome.not_in(NEEDING_NO_RUN)).correlate(schedules)
 
     def read_latest(name: str, *, with_run: bool = False) -> ColumnElement[Any]:
         firing, query = select_past(name)
@@ -44,6 +44,7 @@ def read_fruitless_firings(
         read_latest("outcome").label("outcome"),
         read_latest("detail").label("detail"),
         read_latest("run_id", with_run=True).label("last_run"),
+        schedules.c.webhook_secret.is_not(None).label("has_webhook"),
     ).where(
         ~schedules.c.paused,
         true() if workspace_id is None else schedules.c.workspace_id == workspace_id,

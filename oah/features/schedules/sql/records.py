@@ -12,7 +12,8 @@ from typing import Any
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.overlap import Overlap
 from oah.core.model.sessions.session import Session
-from oah.features.schedules.model import Firing, Schedule
+from oah.errors import RequestError
+from oah.features.schedules.model import Firing, Schedule, Trigger
 from oah.ports.store.types import AcceptedRun, NewRun
 
 
@@ -28,6 +29,7 @@ class NewSchedule:
     overlap: Overlap
     session_id: SessionId | None
     template: Mapping[str, Any] = field(default_factory=dict)
+    webhook: Trigger | None = None
     paused: bool = False
     next_at: datetime | None
     by: str
@@ -56,23 +58,25 @@ class KeyedTarget:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DueRun:
-    """The run to submit for a fire time. `session` is a single-use session to create, or None if it already exists.
+    """The run to submit for a fire time. `session` is a session to create, or None if it already exists.
 
-    `keyed` is set if the schedule names a session key.
+    A new session is for a single use, unless it gets `new_key`. `keyed` is set if an existing session has a key.
     """
 
     fire_at: datetime
     run: NewRun
     session: Session | None
     keyed: KeyedTarget | None = None
+    new_key: str | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FireResult:
-    """The firings recorded for a due schedule, and the submitted run, if any."""
+    """The firings recorded for a due schedule, and the submitted run or a delivery's refusal, if any."""
 
     firings: Sequence[Firing]
     accepted: AcceptedRun | None = None
+    refusal: RequestError | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,8 +1,6 @@
 """Check the options of a watched repository, and the signature of its webhook."""
 
-import hashlib
-import hmac
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import replace
 from typing import cast
 
@@ -105,16 +103,3 @@ def _has_bound_key(session: Session, rules: AdmissionRules, bound_secrets: Colle
     names = (*provider.keys, *resolve_provider(provider, session.env).credential_names) if provider else ()
     keys = [session.env[name] for name in names if name in session.env]
     return bool(keys) and all(not isinstance(each, str) and each["secret"] in bound_secrets for each in keys)
-
-
-def is_signed(secret: str, headers: Mapping[str, str], body: bytes) -> bool:
-    """Return whether a webhook comes from the holder of a secret. The names of the headers are in lower case.
-
-    GitHub, Gitea and Forgejo sign the body. GitLab sends the secret itself.
-    """
-    key = secret.strip().encode()
-    signature = b"sha256=" + hmac.new(key, body, hashlib.sha256).hexdigest().encode()
-    proofs = {"x-hub-signature-256": signature, "x-gitlab-token": key}
-    return bool(key) and any(
-        hmac.compare_digest(headers.get(name, "").encode("latin-1", "replace"), proof) for name, proof in proofs.items()
-    )

@@ -11,13 +11,14 @@ from oah.core.model.forges.forge import ProjectInfo
 from oah.core.model.ids import WorkspaceId
 from oah.core.model.sessions.session import Session
 from oah.core.policy.access import admission
+from oah.core.policy.webhooks.proofs import is_signed
 from oah.core.specs.session import SessionSpec
 from oah.core.specs.watch import WatchSpec
 from oah.errors import AgentError, InvalidRequest, RequestError, Unauthorized
 from oah.features.watches.model import ReviewTrigger, Watch
 from oah.features.watches.rules import deliveries
 from oah.features.watches.rules.automatic_reviews import describe_backlog
-from oah.features.watches.rules.setup import describe_withheld, is_signed, list_risks, require_model, restrict_to_review
+from oah.features.watches.rules.setup import describe_withheld, list_risks, require_model, restrict_to_review
 from oah.features.watches.services.access import ForgeAccess, identify
 from oah.features.watches.services.preparation import list_bound_secrets
 from oah.features.watches.sql.definitions import WatchRepository

@@ -1,10 +1,11 @@
 """Storage of encrypted workspace secrets."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
+from oah.core.model.access.secret_use import SecretUse
 from oah.core.model.ids import WorkspaceId
 
 
@@ -35,8 +36,15 @@ class SecretSummary:
 class SecretStore(Protocol):
     """Stores ciphertexts and audits each change."""
 
-    def put_secret(self, secret: EncryptedSecret, *, by: str) -> SecretSummary:
-        """Create or replace a secret. Without an origin, it keeps the one that it has."""
+    def put_secret(self, secret: EncryptedSecret, *, by: str, signing_value: str | None = None) -> SecretSummary:
+        """Create or replace a secret. Without an origin, it keeps the one that it has.
+
+        The webhooks that name the secret get `signing_value` in the same transaction.
+        """
+        ...
+
+    def list_uses(self, workspace_id: WorkspaceId, names: Collection[str]) -> list[SecretUse]:
+        """List the schedules and webhooks that prove deliveries with any of these secrets."""
         ...
 
     def find_secret(self, workspace_id: WorkspaceId, name: str) -> EncryptedSecret | None: ...

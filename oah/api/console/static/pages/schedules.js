@@ -12,8 +12,8 @@ import { html } from "../lib/preact.js";
 import { postOnce } from "../lib/requests.js";
 import { href, navigate } from "../lib/router.js";
 
-/** A schedule without a next time has stopped by itself. */
-const stateOf = ({ paused, next_at }) => (paused ? "paused" : next_at ? "active" : "stopped");
+/** A schedule without a next time or a webhook has stopped by itself. */
+const stateOf = ({ paused, next_at, webhook }) => (paused ? "paused" : next_at || webhook ? "active" : "stopped");
 
 /** Return how a firing has ended: the status of its run, or else why it has none. */
 const outcomeOf = (/** @type {Doc<"Firing">} */ firing) => firing.run_status ?? firing.outcome;
@@ -37,8 +37,8 @@ function NewScheduleButton() {
   <//>`;
 }
 
-function Actions(/** @type {Props} */ { schedule: { id, paused } }) {
-  return html`<${ActionButton} label="Run now" action=${() => postOnce(`schedules/${id}/trigger`)} />
+function Actions(/** @type {Props} */ { schedule: { id, paused, webhook } }) {
+  return html`${!webhook && html`<${ActionButton} label="Run now" action=${() => postOnce(`schedules/${id}/trigger`)} />`}
     <${ActionButton} label=${paused ? "Resume" : "Pause"} action=${() => patch(`schedules/${id}`, { paused: !paused })} />`;
 }
 
@@ -60,7 +60,7 @@ export function Schedules({ query }) {
     "Next run": (row) => html`<${Time} at=${row.next_at} />`,
     Actions: can("run") && ((row) => html`<div class="actions"><${Actions} schedule=${row} /></div>`),
   };
-  return html`<${PageHeader} title="Schedules" description="Prompts that are submitted on a cron schedule.">
+  return html`<${PageHeader} title="Schedules" description="Prompts that are submitted at fixed times or for webhooks.">
       ${can("run") && html`<${NewScheduleButton} />`}
     <//>
     <${Card}><${PagedTable} resource=${useList("schedules", query)} columns=${columns} empty="No schedules" /><//>`;
@@ -76,8 +76,13 @@ const FIRING_COLUMNS = {
 
 function Details(/** @type {Props} */ { schedule }) {
   const session = /** @type {any} */ (schedule.session) ?? {};
+  const webhook = /** @type {any} */ (schedule.webhook);
   const facts = {
-    "Next run": Time({ at: schedule.next_at }),
+    Address: webhook && html`<code>${new URL(`..${schedule.webhook_path}`, location.href).href}</code>`,
+    "Sender's secret": webhook?.secret,
+    "Session key from": webhook?.key_from,
+    "Most runs per hour": webhook?.max_per_hour,
+    "Next run": webhook ? null : Time({ at: schedule.next_at }),
     Agent: session.agent,
     Repository: session.repository?.name ?? session.repository?.url ?? session.repository,
     Session: schedule.session_id && html`<${SessionLink} id=${schedule.session_id} />`,

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 from oah.adapters.agents.drivers.resume import Conversation
 from oah.core.dialogue.config.conversation import parse_transcript_reply_rules
 from oah.core.dialogue.terminal.screen import fold_text
-from oah.core.dialogue.transcripts.json_paths import parse_selector
 from oah.core.dialogue.transcripts.reply import SUFFIX_MATCH_LENGTH, TranscriptReplyRules, extract_transcript_reply
+from oah.core.parsing.json_paths import parse_selector
 from oah.errors import InvalidRequest
 from oah.ports.agent import AgentSpec
 from tests.support.agents.agent_specs import open_files

@@ -2,6 +2,8 @@
 
 import pytest
 
+from oah.core.parsing.toml_file import read_toml
+from oah.core.policy.manifest.file import parse_manifest
 from oah.core.policy.repositories.manifest import (
     FieldDifference,
     build_entry,
@@ -11,7 +13,7 @@ from oah.core.policy.repositories.manifest import (
     list_removals,
     list_secrets,
     normalize,
-    parse_manifest,
+    parse_repositories,
     without,
 )
 from oah.errors import InvalidRequest
@@ -28,7 +30,7 @@ url = "https://a.test/a"
 
 
 def parse(text):
-    return {name: normalize(entry) for name, entry in parse_manifest("f.toml", text).items()}
+    return {name: normalize(entry) for name, entry in parse_manifest("f.toml", text).repositories.items()}
 
 
 def test_entry_overrides_or_removes_the_defaults():
@@ -99,8 +101,8 @@ def test_hint_shows_how_to_quote_a_name_with_a_dot():
 
 
 def test_both_tables_are_optional_and_an_entry_has_only_the_given_fields():
-    assert parse_manifest("f.toml", "") == {}
-    assert parse_manifest("f.toml", '[repositories.a]\nurl = "https://a.test/a"') == {"a": {"url": "https://a.test/a"}}
+    assert parse_repositories(read_toml("f.toml", "")) == {}
+    assert parse('[repositories.a]\nurl = "https://a.test/a"') == {"a": {"url": "https://a.test/a"}}
 
 
 def test_watch_that_is_true_keeps_the_default_options():
@@ -111,7 +113,7 @@ def test_export_shares_no_url_and_keeps_a_secrets_reference():
     entry = {"url": "https://a.test/a", "env": {"KEY": {"secret": "KEY"}}}
     alone, together = format_manifest({"a": entry}), format_manifest({"a": entry, "b": entry})
     assert ("[defaults" in alone, together.count("https://a.test/a")) == (False, 2)
-    assert [parse_manifest("export", each)["a"]["env"] for each in (alone, together)] == [entry["env"]] * 2
+    assert [parse_manifest("export", each).repositories["a"]["env"] for each in (alone, together)] == [entry["env"]] * 2
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,5 @@
 """Which agents may watch a repository, what their operator is warned of, and which webhooks are believed."""
 
-import hmac
-
 import pytest
 
 from oah.core.model.dispatch.lane import Lane
@@ -10,7 +8,7 @@ from oah.core.model.sessions.session import Session, SessionState
 from oah.core.options import AUTOMATIC_REVIEW
 from oah.core.policy.access.admission import AdmissionRules
 from oah.errors import InvalidRequest
-from oah.features.watches.rules.setup import describe_withheld, is_signed, list_risks, require_model, restrict_to_review
+from oah.features.watches.rules.setup import describe_withheld, list_risks, require_model, restrict_to_review
 from tests.support.samples.watch_views import NOW
 
 CLOUD = ProviderKind(name="cloud", selector="USE_CLOUD", credentials=("CLOUD_KEY",))
@@ -23,7 +21,6 @@ RULES = AdmissionRules(
     providers={"coder": ProviderRules(keys=("KEY", "TOKEN"), kinds=(CLOUD,)), "simple": ProviderRules(keys=("KEY",))},
 )
 BOUND = {"secret": "BOUND"}
-SIGNATURE = "sha256=" + hmac.digest(b"key", b"body", "sha256").hex()
 
 
 def test_agent_without_a_model_cannot_take_text_from_a_forge():
@@ -62,23 +59,6 @@ def test_each_risk_has_one_warning_with_its_remedy(changes, remedy):
     session = Session("s", "default", lane, SessionState.OPEN, NOW, env=env, options=options)
     risks = list_risks(session, RULES, bound_secrets={"BOUND"}, limits_hosts=limits_hosts)
     assert [remedy in each for each in risks] == ([True] if remedy else [])
-
-
-@pytest.mark.parametrize(
-    ("secret", "headers", "body", "is_believed"),
-    [
-        ("key\n", {"x-hub-signature-256": SIGNATURE}, b"body", True),
-        ("key", {"x-hub-signature-256": SIGNATURE}, b"other", False),
-        ("other", {"x-hub-signature-256": SIGNATURE}, b"body", False),
-        ("key", {"x-gitlab-token": "key"}, b"body", True),
-        ("clé", {"x-gitlab-token": "clé".encode().decode("latin-1")}, b"body", True),
-        ("key", {"x-gitlab-token": "key\u20ac"}, b"body", False),
-        ("key", {}, b"body", False),
-        (" ", {"x-gitlab-token": ""}, b"body", False),
-    ],
-)
-def test_webhook_must_prove_that_it_knows_the_secret(secret, headers, body, is_believed):
-    assert is_signed(secret, headers, body) == is_believed
 
 
 def watched_session(agent="coder", env=None, **options):

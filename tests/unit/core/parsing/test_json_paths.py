@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from oah.core.dialogue.transcripts.json_paths import parse_documents, parse_selector
+from oah.core.parsing.json_paths import parse_documents, parse_selector
 
 LINES = "\n".join(
     [

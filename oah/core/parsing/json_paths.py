@@ -1,4 +1,4 @@
-"""Extract values from an agent's JSON output with path selectors.
+"""Extract values from JSON documents, such as an agent's output, with path selectors.
 
 A selector is a dotted path of object keys; lists are traversed implicitly. It may add conditions on the document, as in
 `item.text if item.type=agent_message` or `result if is_error=true and result^=Error`, where `^=` tests for a prefix. In

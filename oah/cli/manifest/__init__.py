@@ -1,0 +1,1 @@
+"""Make a workspace match the file of `oah apply`, through the API."""

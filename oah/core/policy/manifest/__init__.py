@@ -1,0 +1,1 @@
+"""Read the file of `oah apply`, and combine its tables with the stored values."""
