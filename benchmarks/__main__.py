@@ -25,6 +25,7 @@ from benchmarks import (
     turn_costs,
     turns,
 )
+from benchmarks.readme import update_readme
 from benchmarks.report import publish, wait_for_quiet_machine
 
 BENCHMARKS = {
@@ -58,7 +59,7 @@ UNPUBLISHED = ("checkpoints", "snapshots", "turns")
 @click.argument("name", type=click.Choice(list(BENCHMARKS)), default="compare")
 @click.option("--quick", is_flag=True, help="Check the benchmark with a small workload, and leave the docs unchanged.")
 def main(name: str, *, quick: bool) -> None:
-    """Run a benchmark and write its section of docs/reference/performance.md."""
+    """Run a benchmark and write its section of docs/reference/performance.md and the README's figures."""
     if not quick:
         try:
             wait_for_quiet_machine()
@@ -68,6 +69,7 @@ def main(name: str, *, quick: bool) -> None:
     click.echo(f"{report.text}\n\n{report.comparison}".strip())
     if report.text and not quick and name not in UNPUBLISHED:
         publish(name, report)
+        update_readme()
 
 
 if __name__ == "__main__":
