@@ -4,6 +4,7 @@ from typing import Any
 
 import jmespath
 from jmespath.functions import Functions, signature
+from jmespath.visitor import TreeInterpreter
 
 from oah.adapters.agents.terminal.matching import compile_re2
 from oah.core.dialogue.config.profile import Profile
@@ -26,7 +27,8 @@ class _LenientFunctions(Functions):
         return next(iter(found.groups()), None) if found else None
 
 
-_OPTIONS = jmespath.Options(custom_functions=_LenientFunctions())
+_INTERPRETER = TreeInterpreter(jmespath.Options(custom_functions=_LenientFunctions()))
+"""Shared by all expressions. `search` would build one for each evaluation, which at least doubles its cost."""
 
 
 def compile_signal_rules(profile: Profile) -> SignalRules | None:
@@ -35,12 +37,12 @@ def compile_signal_rules(profile: Profile) -> SignalRules | None:
 
 
 def _compile(text: str) -> Expression:
-    expression = jmespath.compile(text)
-    expression.search({}, _OPTIONS)  # Unknown functions are only reported on evaluation.
+    expression = jmespath.compile(text).parsed
+    _INTERPRETER.visit(expression, {})  # Unknown functions are only reported on evaluation.
 
     def evaluate(record: Any) -> Any:
         try:
-            return expression.search(record, _OPTIONS)
+            return _INTERPRETER.visit(expression, record)
         except ValueError, TypeError, RecursionError:
             return None
 
