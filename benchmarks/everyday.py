@@ -6,6 +6,7 @@ same work locally: `tar | tar`, `git apply` or `git reset`. The floor of a bus r
 
 import io
 import itertools
+import json
 import os
 import resource
 import shutil
@@ -244,6 +245,24 @@ def list_sends(bench: Bench, size: int) -> Iterator[Case]:
     yield Case(f"Send {size // 1000} kB to a mailbox", lambda: (words, send))
 
 
+def list_batches(bench: Bench, runs: int) -> Iterator[Case]:
+    """Yield the submit of `runs` dependent runs, which no worker serves, and the summary and export of as many."""
+    lines = [{"name": "0", "input": "true"}]
+    lines += ({"name": str(number), "after": str(number - 1), "input": "true"} for number in range(1, runs))
+    (file := bench.root / f"batch{runs}.jsonl").write_text("".join(f"{json.dumps(line)}\n" for line in lines))
+    batch = ("run", "batch", str(file), "--agent", "shell", "--pool", "unserved")
+    yield Case(f"Submit a chain of {runs} runs", lambda: (batch, None), has_sdk=False)
+    bench.run(*OAH, "run", "cancel", "--pool", "unserved", "--yes")
+    session = bench.create_session(runs)
+    summary = ("run", "list", "--session", session, "--summary")
+    yield Case(f"Summarize {runs} runs", lambda: (summary, partial(bench.client.runs, session=session)))
+
+    def prepare_export() -> tuple[Sequence[str], None]:
+        return ("run", "export", str(bench.create_tree(0)), "--session", session), None
+
+    yield Case(f"Export {runs} runs", prepare_export, has_sdk=False)
+
+
 def list_fixed_costs(bench: Bench, server: GitServer) -> Iterator[Case]:
     """Yield the commands that have no size."""
     yield Case("`--help`", lambda: (("--help",), None), has_sdk=False)
@@ -324,6 +343,7 @@ def measure(*, quick: bool) -> Report:
                 list_applies(bench, 2 * scale),
                 list_discards(bench, server, 2 * scale),
                 list_sends(bench, 2000 * scale),
+                list_batches(bench, 2 * scale),
             )
             rows += map(bench.measure, cases)
         rows += measure_bus(bench, [2000 * scale for scale in scales])
