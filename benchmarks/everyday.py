@@ -1,7 +1,8 @@
 """Time everyday operations beside their floors, through the CLI and the SDK, at a usual size and at ten times that.
 
 The floor of a command is a Python process that loads httpx and click and makes one request, plus the tool that does the
-same work locally: `tar | tar`, `git apply` or `git reset`. The floor of a bus request is a submit over HTTP.
+same work locally: `tar | tar`, `git apply` or `git reset`. The floor of a bus request is a submit over HTTP,
+and that of an incoming webhook is a new session and a submit with the same attachment.
 """
 
 import io
@@ -9,6 +10,7 @@ import itertools
 import json
 import os
 import resource
+import secrets
 import shutil
 import statistics
 import subprocess
@@ -21,6 +23,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+import httpx
 from sqlalchemy import create_engine
 
 from benchmarks.changes import GitServer
@@ -37,10 +40,10 @@ from tests.support.samples.git_repos import git
 
 Operation = Callable[[], object]
 Row = list[str | float | None]
-_REQUEST = "import click, httpx, sys; httpx.get(sys.argv[1] + '/healthz', trust_env=False).raise_for_status()"
+_BARE_COMMAND = "import click, httpx, sys; httpx.get(sys.argv[1] + '/healthz', trust_env=False).raise_for_status()"
 SNAPSHOT = "a snapshot"
 _EDIT = "sed -i '$a edited = 1' d*/*.py"
-_BUS_REQUESTS = 10
+_REQUESTS = 10
 """The requests in one round. A single one takes about one tick of the CPU clock."""
 
 
@@ -122,7 +125,7 @@ class Bench:
         progress(case.name)
         requests, tools, commands, calls = [], [], [], []
         for _ in range(self.rounds):
-            requests.append(count_cpu(partial(self.run, sys.executable, "-c", _REQUEST, self.fleet.url)))
+            requests.append(count_cpu(partial(self.run, sys.executable, "-c", _BARE_COMMAND, self.fleet.url)))
             if case.prepare_tool is not None:
                 tools.append(count_cpu(case.prepare_tool(), has_server=False))
             commands.append(count_cpu(partial(self.run, *OAH, *case.prepare()[0], cwd=case.cwd)))
@@ -263,6 +266,49 @@ def list_batches(bench: Bench, runs: int) -> Iterator[Case]:
     yield Case(f"Export {runs} runs", prepare_export, has_sdk=False)
 
 
+def list_manifests(bench: Bench, size: int) -> Iterator[Case]:
+    """Yield the apply of a file that changes `size` schedules."""
+    file = bench.root / f"team{size}.toml"
+    versions = itertools.count()
+
+    def prepare_apply() -> tuple[Sequence[str], None]:
+        fields = f'cron = "0 0 1 1 *"\nsession.agent = "shell"\nrun.input = "echo {next(versions)}"\n'
+        file.write_text("".join(f"[schedules.s{size}-{number}]\n{fields}" for number in range(size)))
+        return ("apply", str(file)), None
+
+    bench.run(*OAH, *prepare_apply()[0])
+    yield Case(f"Change {size} schedules with `apply`", prepare_apply, has_sdk=False)
+
+
+def measure_webhooks(bench: Bench, sizes: Sequence[int]) -> Iterator[Row]:
+    """Yield a row for incoming webhooks whose bodies have each size. No worker serves their runs."""
+    token = secrets.token_hex()
+    bench.client.set_secret("HOOK", token)
+    session = {"agent": "claude-code-direct", "pool": "unserved", "permissions": "ask"}
+    webhook = {"secret": "HOOK", "max_per_hour": 1000}
+    schedule = bench.client.create_schedule("hook", "@webhook", run={"input": "true"}, session=session, webhook=webhook)
+
+    def submit(bodies: Sequence[bytes]) -> None:
+        for body in bodies:
+            attachments = [{"name": "event.txt", "data": body}]
+            bench.client.submit(bench.client.create_session(**session), "true", attachments=attachments)
+
+    def deliver(bodies: Sequence[bytes]) -> None:
+        for body in bodies:
+            if (reply := http.post(schedule["webhook_path"], content=body).json()).get("outcome") != "submitted":
+                raise RuntimeError(f"a delivery started no run: {reply}")
+
+    with httpx.Client(base_url=bench.fleet.url, headers={"Authorization": f"Bearer {token}"}, trust_env=False) as http:
+        for size in sizes:
+            progress(name := f"Incoming webhook of {size // 1000} kB")
+            rounds = []
+            for _ in range(bench.rounds):
+                bodies = [secrets.token_hex(size // 2).encode() for _ in range(_REQUESTS)]
+                rounds.append([count_cpu(partial(way, bodies)) for way in (submit, deliver)])
+            floor, cost = (statistics.median(each) / _REQUESTS for each in zip(*rounds, strict=True))
+            yield [name, None, floor, None, cost, cost / floor]
+
+
 def list_fixed_costs(bench: Bench, server: GitServer) -> Iterator[Case]:
     """Yield the commands that have no size."""
     yield Case("`--help`", lambda: (("--help",), None), has_sdk=False)
@@ -276,11 +322,11 @@ def measure_bus(bench: Bench, sizes: Sequence[int]) -> Iterator[Row]:
     session = bench.create_session()
     engine = create_engine(f"sqlite:///{bench.root / 'app.db'}?timeout=60")
 
-    def submit(script: str, count: int = _BUS_REQUESTS) -> None:
+    def submit(script: str, count: int = _REQUESTS) -> None:
         for _ in range(count):
             bench.client.output(bench.client.wait(bench.client.submit(session, script), timeout=600)["id"])
 
-    def send(script: str, count: int = _BUS_REQUESTS) -> None:
+    def send(script: str, count: int = _REQUESTS) -> None:
         for _ in range(count):
             with engine.begin() as connection:
                 request = caller.send(connection, route="route", capability="shell", payload=script)
@@ -296,7 +342,7 @@ def measure_bus(bench: Bench, sizes: Sequence[int]) -> Iterator[Row]:
                 progress(name := f"Bus request with a reply of {size // 1000} kB")
                 script = f"yes {'x' * 99} | head -c {size}"
                 rounds = [[count_cpu(partial(way, script)) for way in (submit, send)] for _ in range(bench.rounds)]
-                floor, cost = (statistics.median(each) / _BUS_REQUESTS for each in zip(*rounds, strict=True))
+                floor, cost = (statistics.median(each) / _REQUESTS for each in zip(*rounds, strict=True))
                 yield [name, None, floor, None, cost, cost / floor]
     engine.dispose()
 
@@ -344,15 +390,17 @@ def measure(*, quick: bool) -> Report:
                 list_discards(bench, server, 2 * scale),
                 list_sends(bench, 2000 * scale),
                 list_batches(bench, 2 * scale),
+                list_manifests(bench, scale),
             )
             rows += map(bench.measure, cases)
         rows += measure_bus(bench, [2000 * scale for scale in scales])
+        rows += measure_webhooks(bench, [2000 * scale for scale in scales])
     with open_bench("archived", rounds) as (bench, _):
         for scale in scales:
             rows += map(bench.measure, list_transfers(bench, SNAPSHOT, 20 * scale, 10 * scale))
     header = ["Operation", "Tool (ms)", "Floor (ms)", "CLI (ms)", "SDK (ms)", "Ratio"]
     note = (
         f"CPU time of all processes, as the median of {rounds} rounds. The SDK's excludes the start of Python. "
-        "The ratio is that of the CLI to the floor, or for the bus that of the SDK."
+        "The ratio is that of the CLI to the floor, or without a command that of the SDK or the sender."
     )
     return Report(f"{describe_machine()}\n\n{table(header, rows)}\n\n{note}")
