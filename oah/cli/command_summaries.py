@@ -18,12 +18,12 @@ COMMAND_SUMMARIES = {
     },
     "Set up and track work": {
         "agent": "List and check agent profiles.",
-        "apply": "Set many repositories and watches from a TOML file.",
+        "apply": "Set a workspace's rules, repositories, webhooks and schedules from a TOML file.",
         "change": "Make one change in many repositories.",
         "data": "Find, move and delete local projects' data.",
         "login": "Store the address and key of an API.",
         "logout": "Forget the key of URL, or of the last login.",
-        "schedule": "Manage cron schedules.",
+        "schedule": "Manage schedules that fire at fixed times or on webhooks.",
         "usage": "Show tokens and cost per workspace and agent, actor or repository.",
     },
     "Messages and events": {
