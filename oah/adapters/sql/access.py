@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
-from sqlalchemy import Connection, delete, func, insert, or_, select, update
+from sqlalchemy import Connection, bindparam, delete, func, insert, or_, select, update
 
 from oah.adapters.sql.audit_log import build_audit_entry, write_audit_entries
 from oah.adapters.sql.columns import MICROSECOND, now, now_plus_us
@@ -43,6 +43,10 @@ WORKSPACE_CHANGES = frozenset(
 )
 _KEEP_EXPIRED_SIGN_INS = timedelta(days=30)
 _IS_VALID = api_keys.c.revoked_at.is_(None) & (api_keys.c.expires_at.is_(None) | (api_keys.c.expires_at > now()))
+_GET_WORKSPACE = select(*pick_columns(workspaces, WORKSPACE_COLUMNS)).where(
+    or_(workspaces.c.id == bindparam("id_or_name"), workspaces.c.name == bindparam("id_or_name"))
+)
+_POOL_WORKSPACES = select(pool_reservations.c.workspace_id).filter_by(pool=bindparam("pool"))
 
 
 class AccessRepository(Repository):
@@ -144,7 +148,7 @@ class AccessRepository(Repository):
     def get_pool_workspaces(self, pool: str) -> list[WorkspaceId]:
         """Return the workspaces that a pool is reserved for. The list is empty if the pool is open to all."""
         with self._database.read() as connection:
-            return sorted(connection.scalars(select(pool_reservations.c.workspace_id).filter_by(pool=pool)))
+            return sorted(connection.scalars(_POOL_WORKSPACES, {"pool": pool}))
 
     def reserve_pool(self, pool: str, workspace_ids: Collection[WorkspaceId], *, by: str) -> None:
         """Replace the workspaces that a pool is reserved for."""
@@ -264,10 +268,7 @@ def _delete_old_sign_ins(connection: Connection) -> None:
 
 
 def _get_workspace(connection: Connection, id_or_name: str) -> Workspace:
-    statement = select(*pick_columns(workspaces, WORKSPACE_COLUMNS)).where(
-        or_(workspaces.c.id == id_or_name, workspaces.c.name == id_or_name)
-    )
-    row = connection.execute(statement).first()
+    row = connection.execute(_GET_WORKSPACE, {"id_or_name": id_or_name}).first()
     if row is None:
         raise NotFound(f"workspace '{id_or_name}' not found")
     return workspace_from_row(row)

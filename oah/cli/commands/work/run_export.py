@@ -40,7 +40,7 @@ def export(connection: Connection, /, directory: Path, *, as_json: bool, **filte
     """
     reject_empty_filters(filters)
     client = connection.client
-    runs = client.runs(**omit_unset(**filters))
+    runs = client.runs(**omit_unset(**filters), whole=True)  # That saves a request for each short input and output.
     is_limited = False
     try:
         with progress_bar("exporting") as advance, ThreadPoolExecutor(_DOWNLOADS) as pool:
@@ -62,7 +62,7 @@ def _export_run(client: Client, directory: Path, listed: documents.ListedRun) ->
     """Write a run's files, unless an earlier export has done so. Return False if the key may not read them all."""
     folder = directory / listed["id"]
     folder.mkdir(parents=True, exist_ok=True)
-    record: dict[str, Any] = dict(listed)
+    record: dict[str, Any] = {name: value for name, value in listed.items() if name != "output"}
     if listed["input_truncated"]:
         record |= {"input": client.run(listed)["input"], "input_truncated": False}
     omitted = _find_earlier_export(folder, listed)
@@ -96,7 +96,7 @@ def _read_patch(client: Client, run: documents.ListedRun) -> bytes:
 
 
 _FILES: Mapping[str, Callable[[Client, documents.ListedRun], bytes]] = {
-    "output.txt": lambda client, run: client.output(run).encode(),
+    "output.txt": lambda client, run: (run.get("output") or client.output(run)).encode(errors="replace"),
     "patch.diff": _read_patch,
     "transcript.jsonl": lambda client, run: client.transcript(run),
 }
