@@ -1,4 +1,4 @@
-"""Manage cron schedules."""
+"""Manage schedules."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -10,7 +10,7 @@ from oah.core import documents
 
 
 class ScheduleCalls(ClientBase):
-    """Client methods for cron schedules."""
+    """Client methods for schedules."""
 
     def create_schedule(
         self,

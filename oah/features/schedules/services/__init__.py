@@ -1,1 +1,1 @@
-"""Use cases for cron schedules and the runs that they submit."""
+"""Use cases for schedules and the runs that they submit."""

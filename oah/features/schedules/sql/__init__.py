@@ -1,1 +1,1 @@
-"""SQL repositories for cron schedules and the runs that they submit."""
+"""SQL repositories for schedules and the runs that they submit."""

@@ -1,4 +1,4 @@
-"""Store cron schedule definitions."""
+"""Store schedule definitions."""
 
 from collections.abc import Mapping
 from datetime import datetime
