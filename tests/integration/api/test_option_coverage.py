@@ -120,7 +120,11 @@ def build_words(parameter, parent):
     if parameter.is_flag:
         return [flag]
     by_type = parameter.type.choices[-1] if isinstance(parameter.type, click.Choice) else None
-    value = (VALUES | {"--parent": parent}).get(flag) or by_type or VALUES_BY_TYPE.get(parameter.type.name)
+    value = (
+        (VALUES | {"--parent": parent, "--after": parent}).get(flag)
+        or by_type
+        or VALUES_BY_TYPE.get(parameter.type.name)
+    )
     assert value, f"add a value for {flag}, whose type is {parameter.type.name}"
     return [flag, "all" if flag == "--permissions" else value]
 
@@ -149,7 +153,7 @@ def check_options(commands, way, parameters):
     assert parameters
     for parameter in parameters:
         words, path = build_words(parameter, parent), OPTIONS[parameter.name].path
-        needed = "shop" if path[0] in ("repository", "publish", "auto_publish") else None
+        needed = "shop" if path[0] in ("repository", "publish", "auto_publish", "require_check") else None
         repository = {"--repo": None, "--repo-secret": URL}.get(words[0], needed)
         expected = submit_over_http(commands, parameter, words, repository)
         assert expected != plain[repository], f"{words} changes nothing"

@@ -104,3 +104,11 @@ def test_refused_restart_leaves_no_fork(site):
     with pytest.raises(LimitReached):
         site.client.requeue(run, start="original")
     assert [each["id"] for each in site.client.sessions()] == [site.session]
+
+
+def test_a_lost_attempts_recording_plays_as_far_as_it_was_written(site):
+    run = lose_run(site)
+    written = b'{"version": 2, "width": 80, "height": 24}\n[0.1, "o", "deleting"]\n'
+    site.resources.blobs.put(f"recordings/{run}/1.cast", written + b'[0.2, "o", "cu')
+    assert site.client.attempts(run)[0]["recording"] == f"recordings/{run}/1.cast"
+    assert site.client.recording(run) == site.client.recording(run, attempt=1) == written

@@ -13,6 +13,7 @@ from nats.aio.client import Client
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE, Scope
 from oah.ports.store.messaging.mailboxes import OutgoingMessage
 from oah.services.access import api_keys
+from tests.support import eventually
 from tests.support.harnesses import nats_clients
 from tests.support.harnesses.gateway import Gateway, MakeGateway, subject
 
@@ -159,3 +160,29 @@ def test_group_redelivers_messages_of_lost_member(gateway: Gateway) -> None:
             await client.close()
 
     run(work())
+
+
+@pytest.mark.system
+def test_the_guides_javascript_worker_finishes_retries_and_terminates(gateway):
+    guide = (Path(__file__).parents[3] / "docs/how-to/nats.md").read_text()
+    box = gateway.box()
+    payloads = (b"not JSON", b'{"order": "fails once"}', b'{"order": "plain"}')
+    gateway.mailboxes.send(
+        [OutgoingMessage(workspace_id=DEFAULT_WORKSPACE, address=box, payload=each) for each in payloads]
+    )
+    script = f"""
+        import {{ connect }} from "@nats-io/transport-node";
+        const url = "{gateway.url}", box = "{subject(box)}";
+        let hasFailed = false;
+        async function ship({{ order }}) {{
+          if (order === "fails once" && !hasFailed) {{ hasFailed = true; throw new Error("later"); }}
+          console.log(order);
+        }}
+    """
+    with nats_clients.start_node(script + guide.split("```js\n")[1].split("```")[0]) as worker:
+        try:
+            line = gateway.line()
+            eventually(lambda: line.ask(f"$mq9.AI.MAILBOX.LIST.{box}")["messages"] == [], within=60, every=0.2)
+            assert [worker.stdout.readline() for _ in range(2)] == ["plain\n", "fails once\n"]
+        finally:
+            worker.kill()

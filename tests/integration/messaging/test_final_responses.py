@@ -89,6 +89,10 @@ def dismiss(bus):
     bus.store.dead_letters.dismiss_run(quarantine(bus).id, None, by="test")
 
 
+def close_session(bus):
+    bus.store.sessions.close_session(quarantine(bus).session_id, None)
+
+
 def cancel(bus):
     quarantine(bus)
     bus.send(kind=MessageKind.CANCEL)
@@ -131,6 +135,7 @@ ENDINGS = {
     "quarantine-requeued": (requeue, "completed"),
     "quarantine-redriven": (redrive, "completed"),
     "quarantine-dismissed": (dismiss, "failed"),
+    "quarantine-session-closed": (close_session, "failed"),
     "quarantine-cancelled": (cancel, "failed"),
     "quarantine-past-deadline": (outlast_deadline, "failed"),
     "quarantine-erased": (erase, "erased"),
@@ -147,7 +152,7 @@ def test_each_ending_gives_one_true_final_response(bus, ending):
     assert bus.read_responses() == {"req_1": [status]}
     for run_id, stored in bus.driver.behind.query("SELECT id, status FROM runs"):
         assert stored == status
-        with pytest.raises(Conflict, match="final response"):
+        with pytest.raises(Conflict, match="is closed" if ending == "quarantine-session-closed" else "final response"):
             bus.store.requeues.requeue(run_id, None, by="test")
 
 

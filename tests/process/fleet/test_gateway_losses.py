@@ -83,7 +83,10 @@ def test_gateway_kill_loses_no_messages(start_fleet: Callable[..., Fleet]) -> No
     got: list[Message] = []
     eventually(lambda: got.extend(m for each in members for m in _received(each)) or len(got) >= len(left), within=30)
     assert sorted(each.number for each in got) == sorted(left), "a message was lost or delivered twice"
-    assert {each.headers["mq9-attempt"] for each in got if each.number in held} == {"2"}
+    started = next(each for each in delivered if each in held)
+    assert [(each.number, each.headers["mq9-attempt"]) for each in got if "mq9-attempt" in each.headers] == [
+        (started, "2")
+    ]
 
 
 def _received(member: RawNatsClient) -> list[Message]:
@@ -98,6 +101,32 @@ def _received(member: RawNatsClient) -> list[Message]:
 def _in_order(seen: list[Message]) -> None:
     keys = [(-Priority[each.headers["mq9-priority"].upper()], each.number) for each in seen]
     assert all(before < after for before, after in itertools.pairwise(keys))
+
+
+@pytest.mark.parametrize("restarts", [3, pytest.param(10, marks=pytest.mark.release)])
+@pytest.mark.parametrize("ending", [signal.SIGTERM, signal.SIGKILL])
+def test_restarts_make_no_dead_letter_of_a_slow_members_messages(start_fleet, ending, restarts):
+    env = {"OAH_MAIL__LEASE_SECONDS": "600", "OAH_MAIL__MAX_ATTEMPTS": str(restarts // 2 + 1)}
+    fleet = start_fleet(workers=0, gateway=True, env=env)
+    with closing(dial(fleet)) as line:
+        box = line.ask("$mq9.AI.MAILBOX.CREATE", {"ttl": 600})["mail_id"]
+        line.say(b"PUB %b 1\r\nx\r\n" % subject(box).encode() * 12)
+        line.settle()
+    deliveries = []
+    for _ in range(restarts):  # The member is still at work on its first message, and answers none.
+        with closing(dial(fleet)) as member:
+            member.say(b"SUB %b workers 1\r\n" % subject(box).encode())
+            deliveries.append(member.messages(1 if deliveries and ending is signal.SIGKILL else 12))
+            fleet.kill(GATEWAY, ending)
+        with closing(sqlite3.connect(fleet.data_dir / "oah.db", timeout=30)) as database, database:
+            database.execute("UPDATE group_leases SET until = 0 WHERE holder IS NOT NULL")
+        fleet.restart(GATEWAY)
+    charged = {each.number for held in deliveries for each in held if "mq9-attempt" in each.headers}
+    assert charged == (set() if ending is signal.SIGTERM else {1})
+    with closing(dial(fleet)) as member:
+        member.say(b"".join(b"PUB %b 4\r\n+ACK\r\n" % each.reply for each in deliveries[0]))
+        eventually(lambda: ask_until_available(member, f"$mq9.AI.MAILBOX.LIST.{box}")["messages"] == [], within=30)
+    assert fleet.client.dead_letters() == []
 
 
 def test_graceful_shutdown_stores_sent_messages(start_fleet: Callable[..., Fleet]) -> None:

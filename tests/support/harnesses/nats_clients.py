@@ -11,7 +11,7 @@ from typing import Any
 
 from tests.support.agents.real_agents import CACHE, node, npm
 
-PACKAGE = "nats@2.29.3"
+PACKAGES = "nats@2.29.3 @nats-io/transport-node@3.5.0"
 HERE = Path(__file__).parent
 SECONDS = 60
 
@@ -30,13 +30,19 @@ def run(client: str, url: str, *, token: str | None = None, ca: Path | None = No
     return found
 
 
+def start_node(script: str) -> subprocess.Popen[str]:
+    """Run a module that can import nats.js, with its output in a pipe."""
+    command = [str(node()), "--input-type=module", "--eval", script]
+    return subprocess.Popen(command, cwd=_install(), stdout=subprocess.PIPE, text=True)
+
+
 def _prefix() -> Path:
     return CACHE / "nats.js"
 
 
 def _installed() -> bool:
     stamp = _prefix() / ".package"
-    return stamp.is_file() and stamp.read_text() == PACKAGE
+    return stamp.is_file() and stamp.read_text() == PACKAGES
 
 
 def _install() -> Path:
@@ -47,6 +53,6 @@ def _install() -> Path:
         if not _installed():
             shutil.rmtree(_prefix(), ignore_errors=True)
             _prefix().mkdir(parents=True)
-            npm("install", "--silent", "--no-audit", "--no-fund", "--prefix", str(_prefix()), PACKAGE)
-            (_prefix() / ".package").write_text(PACKAGE)
+            npm("install", "--silent", "--no-audit", "--no-fund", "--prefix", str(_prefix()), *PACKAGES.split())
+            (_prefix() / ".package").write_text(PACKAGES)
     return _prefix()

@@ -221,11 +221,23 @@ def test_run_input_sends_stdin_to_waiting_run(call: Oah) -> None:
 
 
 def test_steps(call: Oah) -> None:
-    step = {"number": 1, "attempt": 1, "kind": "tool", "name": "make", "state": "started", "outcome": None}
-    page = {"items": [{**step, "started_at": "2026-01-02T03:04:05Z", "ended_at": None}], "next_cursor": None}
-    result, _ = call("run", "steps", "run_1", routes={"GET /v1/runs/run_1/steps": page})
-    assert result.exit_code == 0
-    assert result.stdout.splitlines()[1].split()[:5] == ["1", "1", "tool", "make", "started"]
+    def at(second):
+        return f"2026-01-02T03:04:{second:02}Z"
+
+    run = {"status": "failed", "deferred": False, "start_seconds": 2.0}
+    run |= {"created_at": at(0), "queued_at": at(4), "ended_at": at(30)}
+    step = {"number": 1, "attempt": 1, "kind": "tool", "name": "Bash", "state": "finished", "outcome": "failed"}
+    step |= {"started_at": at(8), "ended_at": at(28), "data": {"input": {"command": "make\x1b[2J"}}}
+    routes = {
+        "GET /v1/runs/run_1": run,
+        "GET /v1/runs/run_1/attempts": {"items": [{"attempt": 1, "started_at": at(5), "ended_at": at(30)}]},
+        "GET /v1/runs/run_1/steps": {"items": [step]},
+    }
+    result, _ = call("run", "steps", "run_1", routes=routes)
+    rows = [line.split() for line in result.stdout.splitlines()[1:]]
+    durations = {"waiting": "4.0s", "queue": "1.0s", "start": "2.0s", "Bash": "20s", "total": "30s"}
+    assert [(row[3], row[6]) for row in rows] == list(durations.items())
+    assert rows[3][7:] == ["make", "[2J"]
 
 
 def test_submit_rejects_non_utf8_input(call: Oah) -> None:
@@ -317,6 +329,7 @@ def test_list_passes_filters(call: Oah) -> None:
 def test_show_result_attempts(call: Oah) -> None:
     attempt = {"attempt": 1, "reason": "first", "worker_id": "w.1", "outcome": "failed"}
     routes = {
+        "GET /v1/runs": {"items": [{"id": "run_2"}]},  # A server of 0.12.0 ignores the filter for dependents.
         "GET /v1/runs/run_1": FAILED,
         "GET /v1/runs/run_1/result": {"status": "failed", "output": "\ud800x"},
         "GET /v1/runs/run_1/attempts": {"items": [attempt], "next_cursor": None},
@@ -324,7 +337,7 @@ def test_show_result_attempts(call: Oah) -> None:
     result, _ = call("run", "show", "run_1", "--json", routes=routes)
     assert json.loads(result.stdout) == FAILED
     result, _ = call("run", "show", "run_1", routes=routes)
-    assert "error.code" in result.stdout
+    assert "error.code" in result.stdout and "dependents" not in result.stdout
     result, _ = call("run", "attempts", "run_1", "--json", routes=routes)
     assert json.loads(result.stdout)["items"] == [attempt]
     result, _ = call("run", "result", "run_1", routes=routes)

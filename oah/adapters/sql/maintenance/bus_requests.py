@@ -1,7 +1,8 @@
 """Decide when the outcome of a bus request's run is final.
 
 The response and the refusal of a requeue use the same condition, so that a caller never acts on a failure that a
-requeue then overturns. A quarantine is not final until the run's deadline, or else for `QUARANTINE_PATIENCE`.
+requeue then overturns. While its session is open, a quarantine is not final until the run's deadline, or else for
+`QUARANTINE_PATIENCE`.
 """
 
 from collections.abc import Collection
@@ -11,7 +12,7 @@ from sqlalchemy import Connection, and_, case, exists, func, or_, select
 from oah.adapters.sql.columns import MICROSECOND, in_values, now, now_plus_us
 from oah.adapters.sql.schema.bus import bus_tables
 from oah.adapters.sql.schema.bus_messages import reset_dead_rows
-from oah.adapters.sql.schema.runs import runs
+from oah.adapters.sql.schema.runs import runs, sessions
 from oah.core.model.ids import RunId
 from oah.core.model.messaging.bus import (
     AGENTS,
@@ -21,11 +22,14 @@ from oah.core.model.messaging.bus import (
     ProgressState,
 )
 from oah.core.model.runs.run import RecoveryState, RunStatus
+from oah.core.model.sessions.session import SessionState
 from oah.errors import Conflict
 
 _request = bus_tables.inbox.alias("request").c
+_session = sessions.alias("requeued_in").c
 _AWAITS_DECISION = and_(
     func.coalesce(runs.c.recovery_state, "") == RecoveryState.QUARANTINED.value,
+    exists().where(_session.id == runs.c.session_id, _session.state == SessionState.OPEN.value).correlate(runs),
     case(
         (runs.c.deadline_at.is_(None), runs.c.ended_at > now_plus_us(-(QUARANTINE_PATIENCE // MICROSECOND))),
         else_=runs.c.deadline_at > now(),

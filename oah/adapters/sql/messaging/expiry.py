@@ -17,7 +17,7 @@ from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.messaging.agent_delivery import find_sender_sessions
 from oah.adapters.sql.messaging.agent_enqueue import activate_delayed_message
 from oah.adapters.sql.messaging.numbers import remember_last_number
-from oah.adapters.sql.messaging.queue_groups import release_group_lease
+from oah.adapters.sql.messaging.queue_groups import release_abandoned, release_group_lease
 from oah.adapters.sql.messaging.quota import adjust_mailbox_count, delete_mailbox_row
 from oah.adapters.sql.messaging.rows import (
     delete_message_rows,
@@ -182,17 +182,16 @@ class MessageExpiryRepository(Repository):
             connection = transaction.connection
             self._database.prefer_index_scans(connection)
             boxes = lock_mailboxes(connection, mailbox_ids)
-            is_expired = and_(
-                group_leases.c.until <= read_database_time(connection),
-                in_values(connection, group_leases.c.mailbox_id, boxes),
-            )
+            at = read_database_time(connection)
+            abandoned = release_abandoned(connection, boxes, at)
+            is_expired = and_(group_leases.c.until <= at, in_values(connection, group_leases.c.mailbox_id, boxes))
             rows = connection.execute(
                 select(group_leases).where(is_expired).order_by(group_leases.c.until).limit(limit)
             ).all()
             for row in rows:
                 done.dead += release_group_lease(transaction, boxes[row.mailbox_id], row, until=None)
-            done.freed += len(rows)
-            touched = {row.mailbox_id for row in rows}
+            done.freed += abandoned + len(rows)
+            touched = set(boxes) if abandoned else {row.mailbox_id for row in rows}
             mark_mailboxes_changed(connection, touched)
             for mailbox_id in touched:
                 done.changed.setdefault(MailboxId(mailbox_id), 0)

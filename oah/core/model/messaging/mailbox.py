@@ -11,6 +11,8 @@ MAX_ADDRESS_LENGTH = 128
 """Maximum characters in an address, as set by the mq9 protocol."""
 PRIVATE_PREFIX = "m-"
 SESSION_PREFIX = "ses_"
+PUSHED_HOLDER_PREFIX = "push:"
+"""Marks a lease holder to which a gateway pushes messages ahead of its work. The gateway renews these leases."""
 RESERVED = frozenset({"normal", "urgent", "critical"})
 """Not allowed as the last token of an address, because subjects use that position for the priority."""
 

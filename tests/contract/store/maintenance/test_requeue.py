@@ -8,6 +8,7 @@ from oah.core.model.access.workspace import DEFAULT_WORKSPACE
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import RecoveryState, RunStatus
 from oah.errors import LeaseError
+from oah.ports.store.maintenance.dry_runs import ConfirmedAction, DryRun
 from oah.ports.store.maintenance.jobs import JobFence
 from oah.ports.store.maintenance.requeue import RequeueOutcome
 from oah.ports.store.protocol import RecoveryAction
@@ -186,3 +187,17 @@ def test_bulk_requeue_marks_letters_redriven(store_driver: StoreDriver) -> None:
     rows = store_driver.behind.query("SELECT count(*) FROM audit WHERE action = 'dead_letter.redriven'")
     assert rows[0][0] == 2
     store_driver.audit()
+
+
+def test_a_dry_run_counts_its_own_list_and_skips_a_run_that_another_request_has_requeued(store_driver):
+    requeues, where = store_driver.store.requeues, RunSelection(status=DEFAULT_STATUSES)
+    fail(store_driver, "a")
+    fail(store_driver, "closed", store_driver.session("s2"))
+    store_driver.store.sessions.close_session("s2", None)
+    preview = DryRun("dry_1", ConfirmedAction.REQUEUE, None)
+    requeues.record_dry_run(preview, where)
+    fail(store_driver, "later")
+    assert [each.id for each in requeues.count_requeue(where, as_of=preview).sample] == ["a", "closed"]
+    assert requeues.count_requeue(where, as_of=preview).total == 2
+    outcomes = [requeues.requeue_runs(["a"], None, by="me", only_if=where)[0].outcome for _ in range(2)]
+    assert outcomes == ["requeued", "skipped"]

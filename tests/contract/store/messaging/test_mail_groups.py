@@ -420,6 +420,22 @@ def test_only_the_first_waiting_message_of_a_departed_member_uses_an_attempt(mai
     assert [each.attempt for each in mail.lease(box, holder="h2", limit=4)] == [2, 1, 2, 1]
 
 
+@pytest.mark.parametrize("is_swept", [False, True])
+def test_a_lost_gateway_charges_only_a_members_first_message_and_never_its_last_attempt(mail, is_swept):
+    box = filled(mail, 2)
+    mail.lease(box, holder="push:first")
+    mail.send("3", priority=Priority.CRITICAL)
+    mail.lease(box, holder="push:first", lease=2 * MINUTE)
+    seen = []
+    for number in range(4):
+        mail.pass_time(MINUTE + SECOND)
+        if is_swept:
+            mail.store.message_expiry.sweep_mailboxes()
+        seen.append({each.message.seq: each.attempt for each in mail.lease(box, holder=f"push:{number}")})
+    assert seen == [{3: attempt, 1: 2, 2: 1} for attempt in (1, 2, 3, 3)]
+    mail.audit()
+
+
 def test_batch_ends_at_a_message_that_has_used_enough_attempts(mail: MailDriver) -> None:
     box = filled(mail, 3)
     groups = mail.store.queue_groups

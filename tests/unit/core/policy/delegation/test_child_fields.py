@@ -65,6 +65,7 @@ WIDER_SESSIONS = [
 WIDER_RUNS = [
     ("parent_run_id", "run_2", "not_its_child"),
     ("publish", {}, "child_repository"),
+    ("after", ["run_2"], "forbidden"),
     ("run_class", "interactive", "child_class"),
     ("run_class", "background", "child_class"),
     ("on_busy", "steer", "child_steer"),
