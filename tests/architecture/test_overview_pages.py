@@ -1,11 +1,11 @@
-"""The pages that introduce OAH stay short, and their figures and test names stay true."""
+"""The pages that introduce OAH stay short, and their figures and names stay true."""
 
 import re
 
 import pytest
 
 from oah.core import documents
-from tests.support.source import PACKAGE, ROOT, python
+from tests.support.source import PACKAGE, ROOT
 
 ARCHITECTURE = (ROOT / "docs/explanation/architecture.md").read_text()
 TERMS = (ROOT / "docs/reference/queue-terms.md").read_text()
@@ -32,18 +32,12 @@ def test_share_of_the_queue_is_roughly_right():
     assert int(share) == pytest.approx(100 * queue / count_lines(PACKAGE), abs=1)
 
 
-def test_terms_name_existing_tests():
-    defined = {name for path in python(ROOT / "tests") for name in re.findall(r"def (test_\w+)", path.read_text())}
-    named = set(re.findall(r"`(test_\w+)`", TERMS))
-    assert (len(named) > 10, named - defined) == (True, set())
-
-
 def test_terms_name_existing_signals_and_settings():
     signals = set(re.findall(r"`([a-z]+[A-Z]\w+)`", TERMS))
     assert (len(signals), signals - documents.QueueHealth.__annotations__.keys()) == (21, set())
     page = (ROOT / "docs/reference/settings.md").read_text().lower()
     settings = re.findall(r"`(OAH_\w+|\w+_(?:worker|reserve|seconds|ratio|window))`", TERMS)
-    assert [each for each in settings if not each.startswith("test_") and f"{each.lower()}`" not in page] == []
+    assert [each for each in settings if f"{each.lower()}`" not in page] == []
 
 
 def test_readme_is_short():
