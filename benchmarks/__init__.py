@@ -1,1 +1,1 @@
-"""Benchmarks. See docs/reference/performance.md for the commands, methods and results."""
+"""Benchmarks. README.md lists the commands, and docs/reference/performance.md has the main results."""

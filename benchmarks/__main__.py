@@ -51,15 +51,15 @@ BENCHMARKS = {
     "turn-costs": turn_costs.measure,
     "turns": turns.measure,
 }
-UNPUBLISHED = ("checkpoints", "snapshots", "turns")
-"""The benchmarks whose table is only printed."""
+PUBLISHED = ("agent-turns", "changes", "compare", "density", "drivers", "fleet", "prompts", "real-turn")
+"""The benchmarks that have a table in the manual. The others only print their results."""
 
 
 @click.command()
 @click.argument("name", type=click.Choice(list(BENCHMARKS)), default="compare")
 @click.option("--quick", is_flag=True, help="Check the benchmark with a small workload, and leave the docs unchanged.")
 def main(name: str, *, quick: bool) -> None:
-    """Run a benchmark and write its section of docs/reference/performance.md and the README's figures."""
+    """Run a benchmark. If docs/reference/performance.md has its table, rewrite that and the README's figures."""
     if not quick:
         try:
             wait_for_quiet_machine()
@@ -67,7 +67,7 @@ def main(name: str, *, quick: bool) -> None:
             raise click.ClickException(str(error)) from error
     report = BENCHMARKS[name](quick=quick)
     click.echo(f"{report.text}\n\n{report.comparison}".strip())
-    if report.text and not quick and name not in UNPUBLISHED:
+    if name in PUBLISHED and not quick:
         publish(name, report)
         update_readme()
 

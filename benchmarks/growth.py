@@ -1,4 +1,9 @@
-"""Measure how the cost of common operations changes with the number of queued runs."""
+"""Measure how the cost of common operations changes with the number of queued runs.
+
+Both backlogs are spread over 2,000 sessions. The first 10,000 runs are submitted through the API. The rest are SQL
+copies of them, with their events, idempotency keys, counters and Redis list entries. The tables are vacuumed before
+each measurement. Request times are medians of 100.
+"""
 
 from collections.abc import Callable, Sequence
 from datetime import timedelta

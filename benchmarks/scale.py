@@ -2,6 +2,13 @@
 
 The API, two controllers, two workers, PostgreSQL and Valkey are real. This process simulates the other workers. It
 measures neither their connections nor Kubernetes.
+
+Each simulated worker copies a real report, holds three runs and renews their leases every ten seconds. Those leases
+are long until the workers vanish, so that a slow simulation loses no run. Before the loss, every tenth run becomes a
+lead with three queued children, and an open breaker holds one more session for each worker.
+
+A request is repeated for ten seconds, so its cost includes the API's periodic reads of the workers' reports. The last
+table counts the database pages that a query reads in a generated history, in which one session in five has a run.
 """
 
 import time
@@ -16,7 +23,7 @@ import psycopg
 from benchmarks.deployment import Deployment, deploy, wait_until
 from benchmarks.history import add_history, explain_statements
 from benchmarks.previous_release import previous_source
-from benchmarks.report import Report, describe_machine, progress, publish, table
+from benchmarks.report import describe_machine, progress, table
 from benchmarks.simulated_fleet import LANE, LEASE, SLOTS, SimulatedFleet
 from benchmarks.world import BenchmarkEnv, benchmark_env, cpu_seconds
 from oah.core.model.access.workspace import DEFAULT_WORKSPACE
@@ -246,7 +253,7 @@ def _format_fleet(workers: int, result: FleetResult) -> str:
 @click.option("--workers", type=click.IntRange(min=SMALL_FLEET), help="Only measure a fleet of this size.")
 @click.option("--sessions", type=click.IntRange(min=2 * SMALL_HISTORY), help="Only measure a history of this size.")
 def main(workers: int | None, sessions: int | None) -> None:
-    """Measure 1,000 workers and a million sessions, and write the results into docs/reference/performance.md."""
+    """Measure 1,000 workers and a million sessions."""
     if workers:
         click.echo(_format_fleet(workers, measure_fleet(workers, None)))
     if sessions:
@@ -261,7 +268,6 @@ def main(workers: int | None, sessions: int | None) -> None:
     progress("the history")
     text = f"{fleet}\n\n{measure_history(1_000_000)}\n\n{describe_machine()}"
     click.echo(f"{text}\n\nOAH {PREVIOUS}:\n\n{previous}")
-    publish("scale", Report(text))
 
 
 if __name__ == "__main__":

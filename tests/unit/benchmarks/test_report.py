@@ -2,12 +2,11 @@
 
 import pytest
 
+from benchmarks.__main__ import PUBLISHED
 from benchmarks.report import PAGE, PLOT_NAME, Report, bar_chart, publish, wait_for_quiet_machine
 
 
-@pytest.mark.parametrize(
-    "name", ["agent-turns", "changes", "compare", "density", "fleet", "growth", "drivers", "repositories"]
-)
+@pytest.mark.parametrize("name", PUBLISHED)
 def test_publish_replaces_only_its_section(name, tmp_path):
     page, original = tmp_path / PAGE.name, PAGE.read_text(encoding="utf-8")
     page.write_text(original, encoding="utf-8")

@@ -14,7 +14,7 @@ from oah.core.model.storage.checkpoint import ASLEEP_KEY, Continuation
 from oah.core.policy.recovery.repeats import INTERRUPTIONS
 
 _MAX_LISTED = 40
-WHOLE_INPUT = "the run's input"
+WHOLE_INPUT = "any command or tool call of this run"
 """Stands for the calls of a program that does not record each one before it starts."""
 UNHELD_CALLS = "calls that were not recorded, because the agent ran no OAH tool hook"
 EXCESS_CALLS = f"calls that were not recorded, because the run has {MAX_STEPS_PER_RUN} steps"
