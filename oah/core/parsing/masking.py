@@ -28,7 +28,7 @@ _URL_IN_TEXT = re.compile(r"\b[a-z][a-z0-9+._-]{0,40}://\S+", re.IGNORECASE)
 _SECRET_IN_TEXT = re.compile(r"""(password=|\bBearer (?=\S{16})|\boah(?:k_|r\.)(?=\w))(?:'[^']*'|[^\s&'"]+)""")
 
 _TOKEN_PREFIX = re.compile(r"sk-|gh[pousr]_|github_pat_|glpat-|xox[a-z]-|AKIA|AIza|oahk_")
-_HEX_TOKEN = re.compile(r"[0-9a-f]{32,}")
+_HEX_TOKEN = re.compile(r"[0-9a-fA-F]{32,}")
 _WORD = re.compile(r"[A-Za-z0-9]+")
 _SIGNS_OF_CHANCE = tuple(map(re.compile, ("[a-z]", "[A-Z]", "[0-9][A-Za-z]")))
 

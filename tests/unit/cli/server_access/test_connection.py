@@ -74,6 +74,18 @@ def test_change_is_refused_with_the_command_for_each_server(login, command):
     assert (named.exit_code, login in named.stderr) == (Exit.UNAVAILABLE, True)
 
 
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [
+        ("[workspace]\nweight = 2\n", Exit.REFUSED),
+        ('[webhooks.chat]\nurl = "https://chat.example/hook"\nsecret = "CHAT"\n', Exit.UNAVAILABLE),
+    ],
+)
+def test_apply_chooses_no_server_for_a_workspaces_fields(login, tmp_path, text, code):
+    (tmp_path / "team.toml").write_text(text)
+    assert invoke(f"apply {tmp_path / 'team.toml'}").exit_code == code
+
+
 @pytest.mark.parametrize("command", READS)
 def test_read_uses_the_login(login, command):
     assert invoke(command).exit_code == Exit.UNAVAILABLE

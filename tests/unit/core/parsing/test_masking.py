@@ -81,6 +81,7 @@ def test_logs_mask_messages_fields_and_tracebacks(formatter: logging.Formatter) 
         "glpat-Dummy1x-Dummy1x_Dumm",
         "AKIA" + "DUMMY123" * 2,
         "0123456789abcdef" * 2 + "01234567",
+        "0123456789ABCDEF" * 2,
         "whsec_" + "Dummy1xx" * 4,
     ],
 )
