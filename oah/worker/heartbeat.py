@@ -3,6 +3,7 @@
 from datetime import datetime, timedelta
 
 from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.drain import DrainPlan
 from oah.core.model.fleet.worker import MAX_UNDELETED, WorkerReport, WorkerState, WorkerUse
 from oah.worker.capacity.room_meter import RoomMeter
 from oah.worker.capacity.slot_scaler import SlotScaler
@@ -24,6 +25,7 @@ def send_heartbeat(
     cordoned: bool,
     cordon: Cordon | None,
     draining: bool,
+    drain: DrainPlan | None,
     started_at: datetime,
     waits: WaitStats,
 ) -> None:
@@ -65,6 +67,7 @@ def send_heartbeat(
         parked=parked,
         cordoned=cordoned,
         draining=draining,
+        drain=drain,
         version=context.version,
         started_at=started_at,
         address=context.address(),

@@ -16,6 +16,7 @@ from oah.core.model.dispatch.breaker import WorkerFault
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.capacity import Crowding, Limit, Room
 from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.drain import AtDeadline, DrainPlan
 from oah.core.model.fleet.protection import Protection
 from oah.core.model.fleet.resources import SessionLoad
 from oah.core.model.fleet.worker import WorkerFilter, WorkerReport, WorkerState, WorkerUse
@@ -153,6 +154,7 @@ def _encode(worker: WorkerReport) -> dict[str, Any]:
         "parked": worker.parked,
         "cordoned": worker.cordoned,
         "draining": worker.draining,
+        "drain": worker.drain and (worker.drain.deadline.isoformat(), worker.drain.then),
         "version": worker.version,
         "started_at": worker.started_at.isoformat(),
         "address": worker.address,
@@ -197,6 +199,11 @@ def _encode_cordon(cordon: Cordon) -> dict[str, str | None]:
     return {"by": cordon.by, "at": cordon.at.isoformat(), "until": until}
 
 
+def _decode_drain(deadline: str, then: str) -> DrainPlan | None:
+    """Decode a drain, unless it has an action of a later release."""
+    return DrainPlan(datetime.fromisoformat(deadline), AtDeadline(then)) if then in AtDeadline else None
+
+
 def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
     return WorkerReport(
         id=WorkerId(str(data["id"])),
@@ -211,6 +218,7 @@ def _decode(data: dict[str, Any], *, seen_ms: int) -> WorkerReport:
         parked=int(data["parked"]),
         cordoned=bool(data["cordoned"]),
         draining=bool(data["draining"]),
+        drain=_decode_drain(*data["drain"][:2]) if data.get("drain") else None,
         version=str(data["version"]),
         started_at=datetime.fromisoformat(data["started_at"]),
         address=data.get("address"),

@@ -12,6 +12,7 @@ class Agent(TypedDict):
     workers: Annotated[int, "Number of live workers that serve it."]
     options: Annotated[list[str], "The portable options that it supports, if the API has its profile."]
     recommended: Annotated[bool, "Whether it is the best profile for its program."]
+    has_model: NotRequired[Annotated[bool | None, "Whether a model reads its input; null without the profile."]]
 
 
 class Cordon(TypedDict):
@@ -74,6 +75,8 @@ class Worker(TypedDict):
     cordoned: Annotated[bool, "Whether it refuses new runs."]
     cordon: Annotated[Cordon | None, "The operator's cordon."]
     draining: Annotated[bool, "Whether it is draining."]
+    drain_deadline: NotRequired[Annotated[Timestamp | None, "Deadline of its drain command; null without one."]]
+    drain_then: NotRequired[Annotated[Literal["wait", "requeue", "fail"] | None, "Action at that deadline."]]
     embedded: Annotated[bool, "Whether it runs inside an API process."]
     started_at: Annotated[Timestamp, "Start time."]
     last_seen_at: Annotated[Timestamp | None, "Time of the latest heartbeat."]

@@ -60,6 +60,7 @@ class RequeueEntry(TypedDict):
     position: Annotated[int | None, "New position in the session."]
     attempt: Annotated[int | None, "Number of the run's last attempt."]
     files: NotRequired[Annotated[str, "Description of the files from which the run starts, in a preview of one run."]]
+    starts: NotRequired[Annotated[list[str], "The values of `start` that suit the run, in a preview of one run."]]
 
 
 class RequeueCause(TypedDict):

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
-from oah.core.model.fleet.drain import AtDeadline, DrainOptions
+from oah.core.model.fleet.drain import AtDeadline, DrainOptions, DrainPlan
 from oah.ports.clock import Clock
 from oah.worker.rules import WorkerRules
 from oah.worker.state.assignments import Assignment, Drain
@@ -45,6 +45,8 @@ class DrainController:
         self._lock = threading.Lock()
         self._lifecycle = lifecycle
         self._started_at = 0.0
+        self.plan: DrainPlan | None = None
+        """The drain command in effect, for the heartbeat."""
         self._completed = False
         """Whether the drain's completion has been reported."""
         self._overdue_logged = False
@@ -80,19 +82,24 @@ class DrainController:
         """Whether a shutdown would requeue the runs that outlast its grace period."""
         return self._rules.drain_then is AtDeadline.REQUEUE and self.deadline_action is not AtDeadline.FAIL
 
-    def _waits_indefinitely(self, order: DrainOptions) -> bool:
-        return (self._rules.drain_then if order.then is None else order.then) is AtDeadline.WAIT
+    def _resolve_action(self, order: DrainOptions) -> AtDeadline:
+        return self._rules.drain_then if order.then is None else order.then
+
+    def _resolve_deadline(self, order: DrainOptions) -> timedelta:
+        return self._rules.drain_grace if order.deadline is None else order.deadline
 
     def begin(self, order: DrainOptions) -> None:
         """Start a drain, replacing any earlier one. Its deadline counts from now."""
         with self._lock:
             self._lifecycle.drain, self._started_at = order, self._clock.monotonic()
+            self.plan = DrainPlan(self._clock.now() + self._resolve_deadline(order), self._resolve_action(order))
             self._completed = self._overdue_logged = False
 
     def end(self) -> None:
         """Cancel the drain."""
         with self._lock:
             self._lifecycle.drain = None
+            self.plan = None
 
     @property
     def expired(self) -> bool:
@@ -101,11 +108,10 @@ class DrainController:
             return self._lifecycle.drain is not None and self._is_expired(self._lifecycle.drain)
 
     def _is_expired(self, order: DrainOptions) -> bool:
-        return not self._waits_indefinitely(order) and self._is_late(order)
+        return self._resolve_action(order) is not AtDeadline.WAIT and self._is_late(order)
 
     def _is_late(self, order: DrainOptions) -> bool:
-        deadline = self._rules.drain_grace if order.deadline is None else order.deadline
-        return self._clock.monotonic() - self._started_at >= deadline.total_seconds()
+        return self._clock.monotonic() - self._started_at >= self._resolve_deadline(order).total_seconds()
 
     def __call__(self) -> None:
         """Close warm agents, then check for completion or the deadline."""

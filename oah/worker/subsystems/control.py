@@ -162,6 +162,7 @@ class Control:
             cordoned=shared.intake.cordoned,
             cordon=self.cordons.stored,
             draining=shared.lifecycle.is_leaving,
+            drain=self.shutdown.drains.plan,
             started_at=self._started_at,
             waits=self._dispatch.claimer.starter.waits,
         )

@@ -28,6 +28,7 @@ def test_repeated_prompt_names_the_calls_that_the_files_include(site):
     run = lose_run(site)
     [preview] = site.client.requeue_many([run], dry_run=True)["items"]
     assert "may include part of its earlier attempt" in preview["files"]
+    assert preview["starts"] == ["repeat", "continue", "original"]
     assert site.client.requeue(run)["files"] == preview["files"]
     site.result(run)
     turn = site.agent.turns[1]

@@ -26,7 +26,7 @@ CHROMIUM_FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-netwo
 
 
 @contextmanager
-def console_fleet() -> Iterator[Fleet]:
+def console_fleet(**settings: str) -> Iterator[Fleet]:
     """Start a fleet with a shell, the terminal test agents and an ACP agent (`coder`)."""
     with short_directory() as directory:
         install_testing_agents(directory)
@@ -34,6 +34,7 @@ def console_fleet() -> Iterator[Fleet]:
         (directory / "agents.d/coder.toml").write_text(f'name = "coder"\nkind = "acp"\nargv = {argv}\n')
         env = {"OAH_WORKER__PROFILES": "coder,inky,noop,scripted,shell", "OAH_WORKER__PRESSURE__LOAD": "0"}
         env["OAH_SECRETS_KEY"] = "dummy-" * 8
+        env |= settings
         with Fleet(directory, workers=1, slots=8, lease_seconds=30, env=env, starter=warm(), ready_within=180) as fleet:
             yield fleet
 

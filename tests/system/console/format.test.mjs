@@ -48,9 +48,28 @@ test("a session's title begins with its key", () => {
   assert.equal(format.sessionTitle({}), "");
 });
 
-test("a key's actor can name a person", () => {
-  const keys = [{ id: "key_1", name: "slack" }];
-  const names = ["key:key_1:ann@example.test", "key:key_1", "key:key_2:bo"].map((actor) => format.keyName(actor, keys));
-  assert.deepEqual(names, ["ann@example.test via slack", "slack", undefined]);
+const KEYS = [
+  { id: "key_1", name: "slack" },
+  { id: "key_3", name: "deploy" },
+  { id: "key_4", name: "deploy" },
+];
+
+test("an actor's name leads back to the actor", () => {
+  for (const [actor, name, filter = actor] of [
+    ["key:key_1:ann@example.test", "ann@example.test via slack"],
+    ["key:key_1", "slack"],
+    ["key:key_3", "deploy (key_3)"],
+    ["key:key_01abcdefghjkmnpqrstvwxyz01", "API key tvwxyz01", "key:tvwxyz01"],
+    ["key:key_2:bo", "bo", "bo"],
+    ["person:ann@example.test", "ann@example.test", "ann@example.test"],
+    ["schedule:nightly", "schedule:nightly"],
+  ]) {
+    assert.deepEqual([format.actorName(actor, KEYS), format.findActor(name, KEYS)], [name, filter]);
+  }
   assert.equal(format.authorName("key:key_2:bo"), "bo");
+});
+
+test("coloured text is readable, and other control characters are not", () => {
+  const texts = ["\x1b[1;31mfailed\x1b[0m\x1b[K\n", "a\0b", "\0[0m", undefined];
+  assert.deepEqual(texts.map(format.readableText), ["failed\n", undefined, undefined, undefined]);
 });

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import test from "node:test";
-import { addEvent, findCommand, findEdits, interleave, stepState } from "../../../oah/api/console/static/lib/turns.js";
+import { addEvent, findCommand, findEdits, interleave, orderTurns, stepState } from "../../../oah/api/console/static/lib/turns.js";
 
 const say = (text) => ({ type: "run.output", data: { text } });
 const call = (step) => ({ type: "run.step_started", data: { step, kind: "tool" } });
@@ -64,6 +64,12 @@ test("edits are found in each form that agents report", () => {
   assert.deepEqual(findEdits({ input: { file_path: "a.py", ...change }, edits: "truncated" }), [edit]);
   assert.deepEqual(findEdits({ edits: "truncated" }), []);
   assert.deepEqual(findEdits({}), []);
+});
+
+test("a removed prompt stays behind the turns for which it has waited", () => {
+  const run = (id, status, attempt) => ({ id, status, attempt, created_at: `2026-01-01T00:00:0${id}Z` });
+  const byExecution = [run(1, "completed", 1), run(4, "cancelled", 0), run(2, "running", 1), run(3, "queued", 0), run(5, "queued", 0)];
+  assert.deepEqual(orderTurns(byExecution.toReversed()).map(({ id }) => id), [1, 2, 3, 4, 5]);
 });
 
 test("a path at the start of a prompt is not a command", () => {

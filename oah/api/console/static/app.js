@@ -34,9 +34,9 @@ const SECTIONS = {
   recovery: { title: "Recovery", page: Recovery },
   fleet: { title: "Fleet", page: Fleet, scope: "operate" },
   schedules: { title: "Schedules", page: Schedules, detail: Schedule },
-  mailboxes: { title: "Mailboxes", page: Mailboxes, detail: Mailbox },
+  mailboxes: { title: "Mailboxes", page: Mailboxes, detail: Mailbox, perWorkspace: true },
   bus: { title: "Event bus", page: Bus },
-  settings: { title: "Settings", page: Settings },
+  settings: { title: "Settings", page: Settings, perWorkspace: true },
 };
 
 /** Finish the sign-in that the address carries, if any, and find out who the user is. */
@@ -46,11 +46,13 @@ async function authenticate() {
   if (section === "terminal") return { approved: person };
   const { code, ...context } = section === "login" ? query : { code: "" };
   if (section === "login") history.replaceState(null, "", "#/");
-  if (code) await redeemCode(code, context);
+  // A link that is refused leaves an earlier sign-in in effect.
+  const refusal = code ? await redeemCode(code, context).catch((error) => error) : undefined;
   try {
-    return { identity: await loadIdentity() };
+    return { identity: await loadIdentity(), error: refusal };
   } catch (error) {
-    return error.status === 401 ? {} : { error };
+    if (error.status !== 401) return { error };
+    return refusal ? { error: refusal } : {};
   }
 }
 
@@ -72,14 +74,14 @@ function App() {
   useWindowEvent("storage", ({ key }) => key === token.storageKey && start()); // Another tab signed in or out.
   useWindowEvent("oah:unauthorized", ({ detail }) => {
     token.clear();
-    setAuth((previous) => ({ error: detail ?? previous.error }));
+    setAuth((previous) => ({ error: detail ?? (previous.identity ? undefined : previous.error) }));
   });
 
   if (loading) return html`<main class="empty loading">Loading…</main>`;
   if (route.section === "terminal")
     return html`<${TerminalLogin} approved=${approved} error=${error} workspace=${route.query.workspace} />`;
   if (!identity) return html`<${Login} error=${error} onSignedIn=${start} />`;
-  return html`<${Shell} sections=${SECTIONS} route=${route} identity=${identity} />`;
+  return html`<${Shell} sections=${SECTIONS} route=${route} identity=${identity} refusal=${error} />`;
 }
 
 /** A fast API answers between the clicks of a double click. The second would then act again, or on another button. */

@@ -240,9 +240,15 @@ def get_controller(state: ApiStateDep, caller: Caller) -> Response:
 def list_agents(state: ApiStateDep, caller: Caller, pool: Filter = None) -> Response:
     """List available agent profiles and the number of live workers that serve each, in one pool or in all."""
     known = snapshots.count_workers_by_agent(state.context.profiles(), state.context.broker, pool)
-    options = state.context.rules.agent_options
+    rules = state.context.rules
     recommended = list_best(state.context.recommended_agents, [name for name, count in known.items() if count])
     return page_response(
-        {"name": name, "workers": count, "options": sorted(options.get(name, ())), "recommended": name in recommended}
+        {
+            "name": name,
+            "workers": count,
+            "options": sorted(rules.agent_options.get(name, ())),
+            "recommended": name in recommended,
+            "has_model": rules.has_model(name),
+        }
         for name, count in known.items()
     )

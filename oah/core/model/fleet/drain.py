@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any
 
@@ -41,6 +41,14 @@ class DrainOptions:
         if self.then is not None:
             payload["then"] = self.then.value
         return {**payload, "stay": True} if self.stay else payload
+
+
+@dataclass(frozen=True, slots=True)
+class DrainPlan:
+    """The deadline and the action of a drain that is in effect, with the worker's settings filled in."""
+
+    deadline: datetime
+    then: AtDeadline
 
 
 def parse_drain_options(data: Mapping[str, Any]) -> DrainOptions:

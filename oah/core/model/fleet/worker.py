@@ -9,6 +9,7 @@ from oah.core.model.dispatch.breaker import WorkerFault
 from oah.core.model.dispatch.lane import Lane
 from oah.core.model.fleet.capacity import Crowding, Room
 from oah.core.model.fleet.cordon import Cordon
+from oah.core.model.fleet.drain import DrainPlan
 from oah.core.model.fleet.protection import Protection
 from oah.core.model.fleet.resources import SessionLoad
 from oah.core.model.ids import WorkerId, WorkspaceId
@@ -149,6 +150,8 @@ class WorkerReport:
     """While this is set, `limits` applies only to the workspaces that it names."""
     undeleted: tuple[str, ...] = ()
     """The directories of sessions that the worker has failed to delete. It keeps trying."""
+    drain: DrainPlan | None = None
+    """The drain command in effect. Releases up to 0.12.0 do not report it."""
 
     def for_workspace(self, workspace_id: WorkspaceId | None) -> WorkerReport:
         """Return the report with the limits that apply to one workspace."""

@@ -53,6 +53,10 @@ class AdmissionRules:
     check_schema: Callable[[Mapping[str, Any], WorkspaceId], None] = lambda schema, workspace_id: None
     """Compiles a workspace's JSON Schema within limits, and raises if that fails. By default, only the worker does."""
 
+    def has_model(self, agent: str) -> bool | None:
+        """Return whether an agent uses a model, or None if only the workers have its profile."""
+        return agent in self.providers if agent in self.agent_options else None
+
 
 def validate_text(text: str, *, field_name: str, limit: int, empty: bool = True) -> str:
     """Validate and return a text.

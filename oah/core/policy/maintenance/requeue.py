@@ -3,9 +3,12 @@
 from collections.abc import Iterable
 from datetime import datetime
 
+from oah.core.model.changes.change import read_change_link
+from oah.core.model.forges.labels import WATCH_METADATA_KEY
 from oah.core.model.ids import RunId
-from oah.core.model.runs.run import Run
+from oah.core.model.runs.run import Run, RunKind, RunStatus
 from oah.core.model.sessions.session import Session
+from oah.core.policy.changes.scripts import is_sure_to_repeat
 from oah.errors import Conflict
 
 RESTARTED_AS = "restarted_as"
@@ -18,6 +21,28 @@ def describe_current_files(run: Run, session: Session) -> str:
     if not run.attempt:
         return place
     return f"{place}, which may include part of its earlier attempt and the work of later runs"
+
+
+def needs_own_session(run: Run) -> bool:
+    """Return whether a run came from a message or a watched repository, so that no fork can repeat it."""
+    return run.kind is not RunKind.PROMPT or WATCH_METADATA_KEY in run.metadata
+
+
+def list_starts(run: Run, session: Session, *, has_model: bool | None) -> list[str]:
+    """List the starts of a requeue that can do what they say. `has_model` is None for an unknown agent.
+
+    A script has no turn to continue. Only a change can skip a script whose result it has pushed.
+    """
+    starts = ["repeat"]
+    if not run.attempt:
+        return starts
+    has_turn = has_model is not False or read_change_link(session) is not None
+    is_interrupted = run.status is not RunStatus.COMPLETED and not run.allows_command
+    if has_turn and is_interrupted and not is_sure_to_repeat(run, session):
+        starts.append("continue")
+    if not (session.cwd or needs_own_session(run)):
+        starts.append("original")
+    return starts
 
 
 def find_predecessor(run: Run, started_at: datetime, session: Session, others: Iterable[Run]) -> RunId | None:

@@ -3,7 +3,7 @@ import { get } from "../lib/api.js";
 import { foldRunEvents, useRunEvents } from "../lib/events.js";
 import { count } from "../lib/format.js";
 import { useApi, useResource } from "../lib/hooks.js";
-import { html, useState } from "../lib/preact.js";
+import { html, useRef, useState } from "../lib/preact.js";
 import { addEvent, findEdits, hasModelText, interleave, isVisible, stepState } from "../lib/turns.js";
 import { Badge, Code } from "./basics.js";
 import { Edit } from "./hunks.js";
@@ -65,12 +65,6 @@ function Entries({ entries, markdown, run }) {
   </div>`;
 }
 
-export function LiveActivity(/** @type {Props} */ { run }) {
-  const entries = useRunEvents(run.id, addEvent, []);
-  const agent = useApi("agents", {}, 0).data?.items.find(({ name }) => name === run.agent);
-  return html`<${Entries} entries=${entries} markdown=${agent?.options.includes("model")} run=${run} />`;
-}
-
 /** Load the steps of all attempts of a finished run, with the messages between them. */
 async function loadEntries(run) {
   const { items } = await get(`runs/${run.id}/steps`);
@@ -86,7 +80,14 @@ export function PolledCalls(/** @type {Props} */ { id, live }) {
   return html`<${Entries} entries=${steps.filter(isVisible)} run=${{ status: live ? "running" : "completed" }} />`;
 }
 
-export function PastActivity(/** @type {Props} */ { run }) {
-  const entries = useResource(`${run.id} ${run.attempt} ${run.ended_at}`, () => loadEntries(run), 0).data ?? [];
-  return html`<${Entries} entries=${entries} run=${run} markdown />`;
+/** Follow a `live` run, or else show its record. The live entries stay until that has loaded, except for the reply. */
+export function Activity(/** @type {Props} */ { run, live }) {
+  const followed = useRunEvents(live && run.id, addEvent, []);
+  const load = () => (live || !run.attempt ? null : loadEntries(run));
+  const stored = useResource(`${run.id} ${live} ${run.attempt} ${run.ended_at}`, load, 0).data;
+  const agents = useApi(live && "agents", {}, 0).data;
+  const markdown = useRef(false);
+  if (agents) markdown.current = Boolean(agents.items.find(({ name }) => name === run.agent)?.options.includes("model"));
+  const interim = live || !followed.at(-1)?.text ? followed : followed.slice(0, -1);
+  return html`<${Entries} entries=${stored ?? interim} run=${run} markdown=${Boolean(stored) || markdown.current} />`;
 }

@@ -1,6 +1,7 @@
 // Building blocks shared by all pages.
 import { download } from "../lib/api.js";
-import { NONE, relativeTime, sentence, shortId, words } from "../lib/format.js";
+import { describeError } from "../lib/errors.js";
+import { NONE, relativeTime, shortId, words } from "../lib/format.js";
 import { useAction } from "../lib/hooks.js";
 import { html, useEffect } from "../lib/preact.js";
 import { currentRoute, href } from "../lib/router.js";
@@ -82,11 +83,14 @@ export const Notice = ({ tone, title, children }) =>
     <strong>${title}</strong><span>${children}</span>
   </div>`;
 
-/** The API's hints put commands between backticks. */
-const withCode = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+/** The API's errors put commands between backticks. */
+export const withCode = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
 
-export const ErrorNotice = ({ error }) =>
-  error && html`<${Notice} tone="bad" title=${sentence(error.message)}>${withCode(sentence(error.hint ?? ""))}<//>`;
+export function ErrorNotice({ error }) {
+  if (!error) return null;
+  const { text, hint } = describeError(error);
+  return html`<${Notice} tone="bad" title=${withCode(text)}>${withCode(hint)}<//>`;
+}
 
 /** Render a resource with the child function, or its loading or error state. */
 export function Loaded({ resource: { data, error }, children }) {

@@ -1,11 +1,12 @@
 // Batch actions: preview, confirm, then show a result for each item.
 import { get, post } from "../lib/api.js";
+import { describeError } from "../lib/errors.js";
 import { count, isFinished, number, shortId, UNFINISHED, words } from "../lib/format.js";
 import { useAction, useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { postOnce } from "../lib/requests.js";
 import { Badge, Loaded, Meter } from "./basics.js";
-import { ConfirmButton, Dialog, openDialog } from "./dialog.js";
+import { ConfirmButton, Dialog, Field, openDialog } from "./dialog.js";
 import { Table } from "./table.js";
 
 const OUTCOMES = {
@@ -136,7 +137,7 @@ function Outcomes({ items, totals = {}, rows = [], planned }) {
       class="after">${row.input}</span></span>`;
   };
   const outcome = ({ outcome, error }) => {
-    if (error) return error.message ?? error.detail;
+    if (error) return describeError({ message: error.detail, ...error }).text;
     return outcome === planned ? `Will be ${planned}` : (OUTCOMES[outcome] ?? words(outcome));
   };
   const columns = { Item: describe, [planned ? "Preview" : "Result"]: outcome };
@@ -150,28 +151,33 @@ function Outcomes({ items, totals = {}, rows = [], planned }) {
     ${hidden.map(({ text, more }) => html`<p class="muted">And ${number(more)} more: ${text}</p>`)}`;
 }
 
-function JobProgress({ id }) {
+/** A job counts its items only once it has started. Until then, the preview's number stands in. */
+function JobProgress({ id, planned }) {
   const load = async () => [await get(`jobs/${id}`), await get(`jobs/${id}/items`, { limit: 500 })];
-  return html`<${Loaded} resource=${useResource(id, load)}>
-    ${([job, { items, next_cursor }]) => html`
-      <div class="row">
+  function show([job, { items, next_cursor }]) {
+    const total = job.ended_at ? job.total : job.total || planned;
+    return html`<div class="row">
         <${Badge} state=${job.state} />
-        <${Meter} value=${job.done} max=${job.total} label="${number(job.done)} of ${number(job.total)}" />
+        <${Meter} value=${job.done} max=${total} label="${number(job.done)} of ${number(total)}" />
         ${job.error}
       </div>
-      <${Outcomes} items=${items} />
-      ${next_cursor && html`<p>To list all results, run: oah job show ${id} --items</p>`}
-    `}
-  <//>`;
+      ${(items.length > 0 || job.ended_at) && html`<${Outcomes} items=${items} />`}
+      ${next_cursor && html`<p>To list all results, run: oah job show ${id} --items</p>`}`;
+  }
+  return html`<${Loaded} resource=${useResource(id, load)}>${show}<//>`;
 }
 
-function StartChoice({ files }) {
-  return html`<p class="muted">Unless you choose the original files, the run starts from ${files}.</p>
-    <label class="field">Start<select name="start">
-      <option value="repeat">Send the prompt again</option>
-      <option value="continue">Continue the interrupted turn</option>
-      <option value="original">Start from the original files, in a fork of the session</option>
-    </select></label>`;
+const STARTS = {
+  repeat: "Send the prompt again",
+  continue: "Continue the interrupted turn",
+  original: "Start from the original files, in a fork of the session",
+};
+
+function StartChoice({ item: { files, starts = ["repeat"] } }) {
+  const options = Object.fromEntries(Object.entries(STARTS).filter(([start]) => starts.includes(start)));
+  const opening = options.original ? "Unless you choose the original files, the run" : "The run";
+  return html`<p class="muted">${opening} starts from ${files}.</p>
+    ${starts.length > 1 && html`<${Field} label="Start" name="start" options=${options} />`}`;
 }
 
 function BatchDialog({ operation, rows, onDone }) {
@@ -182,21 +188,21 @@ function BatchDialog({ operation, rows, onDone }) {
     onDone?.();
     return result;
   });
-  if (action.result) {
-    const { job, items, unlisted } = action.result;
-    return html`<${Dialog} title="${verb} results">
-      ${job ? html`<${JobProgress} id=${job.id} />` : html`<${Outcomes} items=${items} rows=${rows} />`}
-      ${unlisted > 0 &&
-      html`<p>Since the preview, ${count(unlisted, `more ${noun}`)} started to match. Choose ${verb} again to include them.</p>`}
-      ${items?.[0]?.files &&
-      html`<p><a href="#/runs/${items[0].id}">The run</a> starts from ${items[0].files}.</p>`}
-    <//>`;
-  }
   const items = preview.data?.items ?? [];
   const total = preview.data?.totals?.[success] ?? items.filter((item) => item.outcome === success).length;
+  if (action.result) {
+    const { job, items: results, unlisted } = action.result;
+    return html`<${Dialog} title="${verb} results">
+      ${job ? html`<${JobProgress} id=${job.id} planned=${total} />` : html`<${Outcomes} items=${results} rows=${rows} />`}
+      ${unlisted > 0 &&
+      html`<p>Since the preview, ${count(unlisted, `more ${noun}`)} started to match. Choose ${verb} again to include them.</p>`}
+      ${results?.[0]?.files &&
+      html`<p><a href="#/runs/${results[0].id}">The run</a> starts from ${results[0].files}.</p>`}
+    <//>`;
+  }
   return html`<${Dialog} title="${verb} ${noun}s" confirm="${verb} ${count(total, noun)}" action=${action}
     disabled=${!total}>
-    ${items[0]?.files ? html`<${StartChoice} files=${items[0].files} />` : html`<p class="muted">${operation.note}</p>`}
+    ${items[0]?.files ? html`<${StartChoice} item=${items[0]} />` : html`<p class="muted">${operation.note}</p>`}
     <${Loaded} resource=${preview}>${({ totals }) => html`<${Outcomes} items=${items} totals=${totals} rows=${rows} planned=${success} />`}<//>
     ${operation.asksReason &&
     html`<label class="field">Reason for the audit log (optional)<input name="reason" /></label>`}
@@ -209,6 +215,6 @@ export function BatchButton({ operation, selection, rows = selection?.rows, labe
   return html`<button disabled=${rows?.length === 0} onClick=${() => openDialog(dialog)}>${label}</button>`;
 }
 
-export const DismissButton = ({ id }) =>
+export const DismissButton = ({ id, onDone }) =>
   html`<${ConfirmButton} label="Dismiss" title="Dismiss this run?" text="It leaves quarantine and stays failed."
-    action=${() => post(`runs/${id}/dismiss`)} />`;
+    action=${() => post(`runs/${id}/dismiss`).then(onDone)} />`;

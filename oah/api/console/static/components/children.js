@@ -1,5 +1,6 @@
 // A lead's children, and the messages that an agent has received.
-import { actorName, cost, count, tokens } from "../lib/format.js";
+import { useActors } from "../lib/actors.js";
+import { cost, count, tokens } from "../lib/format.js";
 import { useApi } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { href } from "../lib/router.js";
@@ -10,7 +11,8 @@ import { Question } from "./question.js";
 /** Show a message as a prompt, with its sender. A list of messages has no texts. */
 export function Message(/** @type {{message: Doc<"AgentMessage">}} */ { message: { id, session_id, sender, state } }) {
   const text = useApi(`sessions/${session_id}/messages/${id}`, {}, 0).data?.text;
-  const name = sender.name ?? (sender.session_id ? "another agent" : actorName(sender.by));
+  const actors = useActors();
+  const name = sender.name ?? (sender.session_id ? "another agent" : actors.name(sender.by));
   return html`<p class="bubble text">${text}</p>
     <small class="author">
       From ${sender.session_id ? html`<a href=${href(`sessions/${sender.session_id}`)}>${name}</a>` : name}

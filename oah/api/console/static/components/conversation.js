@@ -7,8 +7,9 @@ import { useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { postOnce } from "../lib/requests.js";
 import { href, navigate, withQuery } from "../lib/router.js";
+import { orderTurns, wasRemoved } from "../lib/turns.js";
 import { isWatched, listCauses } from "../lib/watched.js";
-import { PastActivity } from "./activity.js";
+import { Activity } from "./activity.js";
 import { ActionButton, Badge, Card, Code, Empty, ExternalLink, RunLink, SessionLink, Time } from "./basics.js";
 import { Message } from "./children.js";
 import { Markdown } from "./markdown.js";
@@ -56,7 +57,7 @@ function Turn(/** @type {Props} */ { run, session, cursor, isLast, children }) {
     ${run.attachments?.length > 0 && html`<div class="row attached">${run.attachments.map(({ name }) => html`<span class="chip">${name}</span>`)}</div>`}
     <div class="card padded stack">
       <div class="row spread">
-        <div class="row"><strong>${publishes ? "OAH" : run.agent}</strong><${Badge} state=${runState(run)} />
+        <div class="row"><strong>${publishes ? "OAH" : run.agent}</strong><${Badge} state=${wasRemoved(run) ? "removed" : runState(run)} />
           ${run.dropped && html`<span class="chip" title="The agent does not remember this turn.">Dropped by a rewind</span>`}
         </div>
         <small class="row">
@@ -67,8 +68,8 @@ function Turn(/** @type {Props} */ { run, session, cursor, isLast, children }) {
           <${RunLink} id=${run.id} /><${Time} at=${run.created_at} />
         </small>
       </div>
-      ${(finished || (queued && run.attempt > 0)) && html`<${PastActivity} run=${run} />`}
-      ${!queued && !(finished && publishes) && html`<${Reply} run=${run} />`}
+      <${Activity} run=${run} live=${!finished && !queued} />
+      ${wasRemoved(run) ? html`<p class="muted">It never started.</p>` : finished && !publishes && html`<${Reply} run=${run} />`}
       <${RunNotices} run=${run} />
       ${
         can("run") &&
@@ -98,7 +99,7 @@ export function Conversation(/** @type {Props} */ { session, page, cursor }) {
       <h2 class="unseen">Conversation</h2>
       <${Pager} page=${page} back="Newer" forward="Older" />
       ${session.forked_from && !session.key && !page.next_cursor && html`<p class="muted">Earlier turns are in session <${SessionLink} id=${session.forked_from} />, from which this one was forked.</p>`}
-      ${page.items.toReversed().map((run) => html`<${Turn} key=${run.id} run=${run} session=${session} cursor=${cursor} isLast=${!cursor && run === page.items[0]}>${messagesOf(run.id)}<//>`)}
+      ${orderTurns(page.items).map((run) => html`<${Turn} key=${run.id} run=${run} session=${session} cursor=${cursor} isLast=${!cursor && run === page.items[0]}>${messagesOf(run.id)}<//>`)}
       ${!cursor && messagesOf(null)}
       ${!page.items.length && html`<${Card}><${Empty} title="No prompts yet" hint="Prompts and replies appear here." /><//>`}
     </div>

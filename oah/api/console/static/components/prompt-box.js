@@ -1,8 +1,9 @@
 // Send, queue or steer a prompt, together with the comments on the diff.
 import { post } from "../lib/api.js";
+import { supports } from "../lib/choices.js";
 import { readDraft, useDraft } from "../lib/drafts.js";
 import { count } from "../lib/format.js";
-import { submitOnControlEnter, useAction, useWindowEvent } from "../lib/hooks.js";
+import { submitOnControlEnter, useAction, useAgent, useWindowEvent } from "../lib/hooks.js";
 import { html, useRef, useState } from "../lib/preact.js";
 import { newId, sendOnce } from "../lib/requests.js";
 import { navigate, withQuery } from "../lib/router.js";
@@ -62,7 +63,7 @@ function useAttachments(session) {
 }
 
 /** The ways to send a prompt into a running turn. The menu closes after a choice, or at a click elsewhere. */
-function SendMenu({ disabled }) {
+function SendMenu({ disabled, steers }) {
   const menu = useRef();
   const close = () => (menu.current.open = false);
   useWindowEvent("click", ({ target }) => !menu.current.contains(target) && close());
@@ -71,7 +72,7 @@ function SendMenu({ disabled }) {
   return html`<details class="menu" ref=${menu} onKeyDown=${({ key }) => key === "Escape" && close()}>
     <summary class="button" aria-label="Other ways to send" title="Other ways to send" />
     <div class="card">
-      ${choice("steer", "Steer", "Add this to the running turn")}
+      ${steers && choice("steer", "Steer", "Add this to the running turn")}
       ${choice("interrupt", "Interrupt", "Stop the running turn and send this")}
     </div>
   </details>`;
@@ -85,6 +86,7 @@ export function PromptBox(/** @type {Props} */ { session }) {
   const { files, setFiles, add, settled, error: unreadable } = useAttachments(id);
   const { controls, saved } = useSessionControls(session);
   const picker = useRef();
+  const takesFiles = supports(useAgent(session.agent), "attachments");
   const command = findCommand(input);
   const send = useAction(async (on_busy) => {
     if (!(await saved())) throw new Error("The prompt was not sent, because its settings were refused.");
@@ -139,13 +141,13 @@ export function PromptBox(/** @type {Props} */ { session }) {
     <div class="row spread">
       <div class="row">
         <input ref=${picker} type="file" multiple hidden onChange=${onPick} />
-        <button type="button" onClick=${() => picker.current.click()}>Attach</button>
+        ${takesFiles && html`<button type="button" onClick=${() => picker.current.click()}>Attach</button>`}
         <small role="status">${(active && !input && send.result) || hint}</small>
       </div>
       <div class="row">
         ${active && html`<${ActionButton} label="Stop" action=${() => post(`runs/${active}/cancel`)} />`}
         <button class="primary" value="enqueue" disabled=${send.busy}>${closed ? "Reopen and send" : active ? "Queue" : "Send"}</button>
-        ${active && html`<${SendMenu} disabled=${send.busy} />`}
+        ${active && html`<${SendMenu} disabled=${send.busy} steers=${session.activity !== "waiting"} />`}
       </div>
     </div>
   </form>`;

@@ -1,17 +1,17 @@
 // The parts of a run that several pages show: its reply, its question, and why it waits or failed.
 import { get } from "../lib/api.js";
-import { isFinished, sentence, words } from "../lib/format.js";
+import { describeError } from "../lib/errors.js";
+import { words } from "../lib/format.js";
 import { useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { hasModelText } from "../lib/turns.js";
 import { untag } from "../lib/watched.js";
-import { LiveActivity } from "./activity.js";
-import { Code, Download, ExternalLink, Loaded, Notice } from "./basics.js";
+import { Code, Download, ExternalLink, Loaded, Notice, withCode } from "./basics.js";
 import { ReplyImages } from "./images.js";
 import { Markdown } from "./markdown.js";
 import { needsAnswer, Question } from "./question.js";
 
-function FinalReply(/** @type {Props} */ { run }) {
+export function Reply(/** @type {Props} */ { run }) {
   const result = useResource(`${run.id} ${run.ended_at}`, () => get(`runs/${run.id}/result`), 0);
   function show(/** @type {Doc<"RunResult">} */ { output, output_complete, result_source }) {
     if (!output) return html`<p class="muted">No reply.</p>`;
@@ -25,9 +25,6 @@ function FinalReply(/** @type {Props} */ { run }) {
   return html`<${Loaded} resource=${result}>${show}<//>`;
 }
 
-export const Reply = (/** @type {Props} */ { run }) =>
-  html`<${isFinished(run) ? FinalReply : LiveActivity} run=${run} />`;
-
 const KEY_ADVICE =
   "If this session began with “oah exec”, export a valid key and continue it there. " +
   "Other sessions do not use exported variables or your login. Store the provider's key with “oah secret set NAME”, " +
@@ -35,9 +32,12 @@ const KEY_ADVICE =
 
 function notice(tone, reason) {
   if (!reason) return null;
-  const [title, message] = [words(reason.code), sentence(reason.message ?? "")];
-  const repeated = [`${title} `, `${title}: `].find((prefix) => message.startsWith(prefix));
-  return html`<${Notice} tone=${tone} title=${title}>${message.slice(repeated?.length)}<//>`;
+  const title = words(reason.code);
+  const { text, hint } = describeError(reason);
+  const repeated = [`${title} `, `${title}: `].find((prefix) => text.startsWith(prefix));
+  return html`<${Notice} tone=${tone} title=${title}>
+    ${withCode(text.slice(repeated?.length))}${hint && html`<br />${withCode(hint)}`}
+  <//>`;
 }
 
 function Publication(/** @type {Doc<"Publication">} */ { branch, commit, pull_request_url: link }) {

@@ -1,6 +1,6 @@
 // A conversation's model and permissions. A change is saved at once and applies from the next prompt.
 import { patch } from "../lib/api.js";
-import { useApi } from "../lib/hooks.js";
+import { useAgent } from "../lib/hooks.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { ErrorNotice, Notice } from "./basics.js";
 import { Field } from "./dialog.js";
@@ -15,7 +15,7 @@ function blurOnEnter(event) {
 
 /** Return the `controls`, and `saved`, which waits for their changes and says whether all were accepted. */
 export function useSessionControls(/** @type {Doc<"Session">} */ session) {
-  const supported = useApi("agents", {}, 0).data?.items.find(({ name }) => name === session.agent)?.options ?? [];
+  const supported = useAgent(session.agent)?.options ?? [];
   const [edits, setEdits] = useState({});
   const [error, setError] = useState();
   const [removedModel, setRemovedModel] = useState();

@@ -1,9 +1,9 @@
 // The fields of a new session, with the repository, the agent and its key preselected. Schedules use them too.
 import { put } from "../lib/api.js";
-import { can, remembered, workspaces } from "../lib/auth.js";
-import { listPlaces, runnableAgents } from "../lib/choices.js";
+import { can, findWorkspace, remembered, workspaces } from "../lib/auth.js";
+import { listPlaces, runnableAgents, supports } from "../lib/choices.js";
 import { useFormDraft } from "../lib/drafts.js";
-import { useApi } from "../lib/hooks.js";
+import { useAgent, useApi } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { ActionButton, ErrorNotice, Notice } from "./basics.js";
 import { Field, withoutBlanks } from "./dialog.js";
@@ -11,7 +11,10 @@ import { SecretField } from "./secret-field.js";
 import { stateOptions } from "./table.js";
 
 const OTHER = "?";
+const EFFORTS = ["low", "medium", "high", "xhigh", "max"];
+const LEVELS = ["ask", "edit", "all", "plan", "read_only"];
 const POLL_MS = 5000;
+const ADDRESS_FORMS = "Enter an HTTP, HTTPS or SSH URL, or the path of a working directory on the worker.";
 
 const withDefault = (...values) => ({ "": "Default", ...stateOptions(...values) });
 const lastChoice = (workspace) => JSON.parse(localStorage.getItem(`oah.choice.${workspace}`)) ?? {};
@@ -30,9 +33,8 @@ function parsePairs(entries, form, convert) {
 export function toSession(values) {
   const { secrets = "", variables = "", repository, worktree, ref, ...fields } = withoutBlanks(values);
   if (repository?.startsWith("/") && !fields.cwd && !worktree) {
-    // An agent must not work inside a bare repository, so that one is cloned.
-    const isBare = /\.git\/?$/.test(repository);
-    return toSession({ ...values, ...(isBare ? { repository: `file://${repository}` } : { repository: "", cwd: repository }) });
+    if (/\.git\/*$/.test(repository)) throw new Error(`An agent cannot work in a bare repository. ${ADDRESS_FORMS}`);
+    return toSession({ ...values, repository: "", cwd: repository });
   }
   if (ref && !repository && !worktree) throw new Error("A branch needs a repository name, a URL or a worktree.");
   return {
@@ -47,19 +49,28 @@ export function toSession(values) {
 }
 
 /**
- * Return the places of a workspace, the selected one, and the pool that its repository asks for.
+ * Return the places of a workspace, the selected one, and its stored repository.
  * A choice that is not among the places becomes the `address`, so that no other place takes over unnoticed.
  */
 function usePlace(workspace, chosen = lastChoice(workspace.id).repository) {
-  /** @type {{name?: string, pool?: string}[]} */
+  /** @type {Doc<"RepositoryOptions">[]} */
   const repositories = useApi("repositories", { workspace: workspace.id }, 0).data?.items;
   const places = listPlaces(workspace, repositories ?? [], remembered().project);
   const options = { ...Object.fromEntries(places), [OTHER]: "URL or directory…" };
   const isListed = Object.hasOwn(options, chosen);
   const address = repositories && !isListed ? chosen : undefined;
   const value = isListed ? chosen : address ? OTHER : places[0][0];
-  const pool = repositories?.find(({ name }) => name === options[value])?.pool;
-  return { options, value, address, pool, loaded: Boolean(repositories) };
+  const stored = repositories?.find(({ name }) => name === options[value]);
+  return { options, value, address, stored, loaded: Boolean(repositories) };
+}
+
+/** Return what a session can publish. A directory has no remote, and a pull request needs a stored token. */
+function listPublications({ value, stored }, address, workspace) {
+  if (value === OTHER) return address?.includes(":") ? ["branch"] : [];
+  const repository = value ? stored : (stored ?? workspace.defaults.repository);
+  if (!repository) return [];
+  const hasToken = repository.api_secret || (repository.secret && /^https?:/.test(repository.url));
+  return hasToken ? ["branch", "pull_request"] : ["branch"];
 }
 
 /** A list of the known places, with a text field for others. `elsewhere` says that an option names the place. */
@@ -70,8 +81,11 @@ function PlaceField({ place: { options, value }, address, track, elsewhere }) {
       data-draft="place" onChange=${track} />
     ${
       value === OTHER &&
-      html`<${Field} label="Address" name="repository" placeholder="URL or /directory" required value=${address ?? ""}
-      onInput=${track} />`
+      html`<div>
+        <${Field} label="Address" name="repository" placeholder="URL or /directory" required value=${address ?? ""}
+          onInput=${track} />
+        <small>${ADDRESS_FORMS}</small>
+      </div>`
     }
   </div>`;
 }
@@ -115,12 +129,11 @@ function useAgents(workspace, pool, chosen) {
 /** `form` names the draft that keeps the choices across a reload. */
 export function SessionFields({ form }) {
   const { values: entered, track } = useFormDraft(form);
-  const findWorkspace = (wanted) => workspaces().find(({ id }) => id === wanted);
   const workspace = findWorkspace(entered.workspace) ?? findWorkspace("default") ?? workspaces()[0];
   const field = (label, name, props) =>
     html`<${Field} label=${label} name=${name} value=${entered[name] ?? ""} onInput=${track} ...${props} />`;
   const place = usePlace(workspace, entered.place);
-  const { offers, offer, error, waits } = useAgents(workspace, entered.pool?.trim() || place.pool, entered.agent);
+  const { offers, offer, error, waits } = useAgents(workspace, entered.pool?.trim() || place.stored?.pool, entered.agent);
   // The required agent stays empty until the repositories are known, so an early submit cannot leave them out.
   const agent = (place.loaded && offer?.name) || "";
   const choices = place.loaded ? offers.map(({ name }) => [name, name]) : [];
@@ -129,9 +142,18 @@ export function SessionFields({ form }) {
   const secrets = entered.secrets ?? stored.join(" ");
   const permissions = entered.permissions ?? offer?.permissions ?? "";
   const lacksKey = offer?.missing_key && !`${secrets} ${entered.variables}`.includes(offer.missing_key);
+  const address = entered.repository ?? place.address;
+  const elsewhere = entered.cwd || entered.worktree;
+  const profile = useAgent(offer?.name);
+  // A field that has a value stays, so that a restriction is never dropped unnoticed.
+  const option = (label, name, props) => (supports(profile, name) || entered[name]) && field(label, name, props);
+  function choice(label, name, offered, value = entered[name] ?? "") {
+    const values = [...offered, value].filter(Boolean);
+    return values.length > 0 && field(label, name, { value, options: withDefault(...values) });
+  }
   return html`<${WorkspaceField} workspace=${workspace} onChange=${track} />
     <div class="columns">
-      <${PlaceField} place=${place} address=${entered.repository ?? place.address} track=${track} elsewhere=${entered.cwd || entered.worktree} />
+      <${PlaceField} place=${place} address=${address} track=${track} elsewhere=${elsewhere} />
       <${Field} label="Agent" name="agent" required options=${agents} value=${agent} onChange=${track} />
     </div>
     <${ErrorNotice} error=${!error?.disconnected && error} />
@@ -142,13 +164,13 @@ export function SessionFields({ form }) {
       <div class="columns">
         ${field("Title", "title")}
         ${field("Branch, tag or commit", "ref")}
-        ${field("Publish after each run", "auto_publish", { options: withDefault("branch", "pull_request") })}
-        ${field("Model", "model")}
-        ${field("Effort", "effort", { options: withDefault("low", "medium", "high", "xhigh", "max") })}
-        ${field("Permissions", "permissions", { value: permissions, options: withDefault("ask", "edit", "all", "plan", "read_only") })}
+        ${choice("Publish after each run", "auto_publish", elsewhere ? [] : listPublications(place, address, workspace))}
+        ${option("Model", "model")}
+        ${choice("Effort", "effort", supports(profile, "effort") ? EFFORTS : [])}
+        ${choice("Permissions", "permissions", LEVELS.filter((level) => supports(profile, `permissions=${level}`)), permissions)}
         <${SecretField} several workspace=${workspace.id} label="Secrets" name="secrets" value=${secrets} onInput=${track}
           placeholder="VARIABLE=SECRET_NAME" />
-        ${field("Instructions", "instructions", { rows: 2 })}
+        ${option("Instructions", "instructions", { rows: 2 })}
         ${field("Variables", "variables", { rows: 2, placeholder: "NAME=VALUE, one per line" })}
         ${field("Directory on the worker", "cwd")}
         ${field("Worktree of a clone on the worker", "worktree")}

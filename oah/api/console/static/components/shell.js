@@ -1,7 +1,8 @@
 // The frame around every page: navigation, the connection banner and keyboard shortcuts.
 import { get } from "../lib/api.js";
-import { can, signOut, workspaceName } from "../lib/auth.js";
+import { can, findWorkspace, signOut, workspaceName } from "../lib/auth.js";
 import { useScrollMemory } from "../lib/drafts.js";
+import { describeError } from "../lib/errors.js";
 import { useResource, useWindowEvent } from "../lib/hooks.js";
 import { html, useErrorBoundary, useLayoutEffect, useRef } from "../lib/preact.js";
 import { href } from "../lib/router.js";
@@ -49,8 +50,18 @@ function Account(/** @type {Props} */ { identity }) {
   </div>`;
 }
 
-export function Shell(/** @type {Props} */ { sections, route, identity }) {
+/** Return the name of the workspace that the user has chosen last, for the pages that show only one. */
+function useChosenWorkspace(section, { workspace }) {
+  const chosen = useRef();
+  if (workspace || section?.perWorkspace) chosen.current = findWorkspace(workspace)?.name;
+  return chosen.current;
+}
+
+/** `refusal` is the error of a sign-in link that the user has opened while signed in. */
+export function Shell(/** @type {Props} */ { sections, route, identity, refusal }) {
   const [main, menu] = [useRef(), useRef()];
+  const firstRoute = useRef(route).current;
+  const workspace = useChosenWorkspace(sections[route.section], route.query);
   const loadWaiting = () => get("runs", { status: "waiting_tool", limit: 99 });
   const { data, error } = useResource("approvals", loadWaiting, undefined, { inBackground: true });
   const approvals = data?.items.filter(needsAnswer).length;
@@ -65,9 +76,9 @@ export function Shell(/** @type {Props} */ { sections, route, identity }) {
   }, [route.section]);
   useLayoutEffect(() => setTabTitle({ approvals }), [approvals]);
   useScrollMemory(`${route.path} ${route.query.cursor}`);
-  const link = ([name, { title, scope = "read" }]) =>
+  const link = ([name, { title, scope = "read", perWorkspace }]) =>
     can(scope) &&
-    html`<a href=${href(name)} title=${title} aria-current=${name === route.section && "page"}>
+    html`<a href=${href(name, { workspace: perWorkspace && workspace })} title=${title} aria-current=${name === route.section && "page"}>
       <${Icon} name=${name} /><span class="name">${title}</span>
       ${
         name === "approvals" &&
@@ -89,6 +100,11 @@ export function Shell(/** @type {Props} */ { sections, route, identity }) {
         html`<div class="banner">
         <${Notice} tone="warn" title="Disconnected">This page may be out of date. Reconnecting…<//>
       </div>`
+      }
+      ${
+        refusal &&
+        route === firstRoute &&
+        html`<${Notice} tone="info" title="You are still signed in as ${identity.name}">${describeError(refusal).text}<//>`
       }
       <${Page} key=${route.path} section=${sections[route.section]} route=${route} />
     </main>

@@ -8,19 +8,13 @@ export const token = {
   clear: () => localStorage.removeItem(TOKEN),
 };
 
-/** Hints for the problems whose own hints name the API's fields or the command line's options. */
-const HINTS = new Map([
-  ["steer_unsupported", "Choose Queue or Interrupt instead."],
-  ["payload_too_large", "Shorten the text or remove an attachment."],
-]);
-
 /** A problem document from the API. `status` is 0 if there was no response. */
 export class ApiError extends Error {
   constructor(status, problem, retryAfter = null) {
     super(problem.detail ?? `The API responded with status ${status}.`);
     this.status = status;
     this.code = problem.code;
-    this.hint = HINTS.get(problem.code) ?? problem.hint;
+    this.hint = problem.hint;
     this.retryMs = Number(retryAfter) * 1000 || 0;
   }
 

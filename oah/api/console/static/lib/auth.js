@@ -10,6 +10,10 @@ export const can = (scope) => current.scopes.includes(scope);
 export const identity = () => current;
 export const workspaces = () => current.workspaces;
 export const workspaceName = (id) => current.workspaces.find((each) => each.id === id)?.name ?? id;
+export const findWorkspace = (text) => current.workspaces.find(({ id, name }) => text === id || text === name);
+
+/** Say which workspace a page or a form is about, if the user has several. */
+export const inWorkspace = (id = "default") => current.workspaces.length > 1 && `In the workspace ${workspaceName(id)}.`;
 
 /** Keep what a sign-in has said: a person's `workspaces`, or the `project` and `agents` of `oah console`. */
 const remember = (context) => localStorage.setItem(CONTEXT, JSON.stringify(context));

@@ -10,6 +10,22 @@ export function runnableAgents(offers, installed, defaultAgent) {
   return runnable.length ? runnable : offers.filter(({ name }) => !defaultAgent || name === defaultAgent);
 }
 
+/** Return whether the API accepts an option for an agent. It checks nothing if only the workers have the profile. */
+export const supports = (agent, option) => Boolean(agent) && (agent.has_model === null || agent.options.includes(option));
+
+/** Return whether a repository's name matches a pattern with `*`, `?` and `[…]`, as in a change. */
+export function matchesPattern(name, pattern) {
+  const translate = (part, negation, members) => {
+    if (members) return `[${negation ? "^" : ""}${members.replace(/[\\^[\]]/g, "\\$&")}]`;
+    return { "*": ".*", "?": "." }[part] ?? `\\${part}`;
+  };
+  try {
+    return new RegExp(`^${pattern.replace(/\*+/g, "*").replace(/\[(!?)(.[^\]]*)\]|\W/g, translate)}$`).test(name);
+  } catch {
+    return false; // A reversed range matches nothing.
+  }
+}
+
 /** Return `[value, label]` pairs. The empty value leaves the place to the workspace's defaults. */
 export function listPlaces({ defaults, worktree }, repositories, project) {
   const { repository, cwd } = defaults;

@@ -21,10 +21,16 @@ export async function foldRunEvents(id, reduce, initial) {
   return state;
 }
 
-/** Fold a run's events with `reduce`. A hidden tab disconnects, because a browser allows few connections per host. */
+/**
+ * Fold a run's events with `reduce`. A falsy `id` keeps the last state.
+ *
+ * A hidden tab disconnects, because a browser allows few connections per host.
+ */
 export function useRunEvents(id, reduce, initial) {
   const [state, setState] = useState(initial);
   useEffect(() => {
+    if (!id) return undefined;
+    setState(initial);
     let connection, timer, after;
     function disconnect() {
       connection?.abort();

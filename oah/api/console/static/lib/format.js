@@ -58,16 +58,31 @@ export function sessionPlace(/** @type {Doc<"Session">} */ session) {
   return place && repositoryName(place);
 }
 
-export const actorName = (actor) => actor?.replace(/^(person|watch:[^:]+|key:[^:]+):/, "");
-
-/** Return the name of a key's actor with the key's own name, or nothing if the key is not among `keys`. */
-export function keyName(actor, keys) {
-  const [kind, id, person] = actor?.split(":") ?? [];
-  const name = kind === "key" ? keys.find((key) => key.id === id)?.name : undefined;
-  return name && person ? `${person} via ${name}` : name;
+/** Two API keys can have one name. Their IDs then tell them apart. */
+function keyName(id, keys) {
+  const name = keys.find((key) => key.id === id)?.name;
+  const isShared = keys.some((key) => key.name === name && key.id !== id);
+  return isShared ? `${name} (${shortId(id)})` : name;
 }
 
-/** Return the name of a person, a forge user or a schedule. The ID of a key or a run would tell a reader nothing. */
+/** Return an actor's name. `keys` are the API keys whose names the user can read. */
+export function actorName(actor, keys = []) {
+  const [, id, person] = /^key:([^:]+)(?::(.+))?$/.exec(actor) ?? [];
+  if (!id) return workerName(actor?.replace(/^(person|watch:[^:]+):/, "").replace(/^run:(.+)/, (_, run) => `run ${shortId(run)}`));
+  const name = keyName(id, keys);
+  if (person) return name ? `${person} via ${name}` : person;
+  return name ?? `API key ${shortId(id)}`;
+}
+
+/** Turn a name that `actorName` has returned into an actor filter. The API itself finds a person by name. */
+export function findActor(text, keys) {
+  const [, person, name] = /^(?:(\S+) via )?(.*)$/s.exec(text);
+  const key = keys.findLast((each) => [keyName(each.id, keys), each.name].includes(name));
+  const id = key?.id ?? /^API key (\w+)$/.exec(name)?.[1];
+  return id ? ["key", id, person].filter(Boolean).join(":") : text;
+}
+
+/** Return the name of a person, a forge user or a schedule. A conversation does not name a key or a run. */
 export const authorName = (actor) => (/^(person|watch|schedule|key:[^:]+):/.test(actor) ? actorName(actor) : undefined);
 
 /** Describe each `{from, to}` of an audit record. */
@@ -106,6 +121,12 @@ export function relativeTime(timestamp) {
   if (Math.abs(seconds) < 10) return "just now";
   const [amount] = duration(Math.abs(seconds)).split(" ");
   return seconds > 0 ? `${amount} ago` : `in ${amount}`;
+}
+
+/** Return a text without a terminal's colours, or nothing if it is binary. Valid UTF-8 can still be binary. */
+export function readableText(text) {
+  const plain = text?.replace(/(\p{Cc})\[[\d;:]*[mK]/gu, (found, start) => (start === "\x1b" ? "" : found));
+  return /(?![\t\n\r])\p{Cc}/u.test(plain) ? undefined : plain;
 }
 
 /** Write control, bidirectional and other invisible characters as escape sequences, as the command line does. */

@@ -19,13 +19,14 @@ export function useWindowEvent(name, listener) {
  * Return `{data, error}` from `load`, starting over when `key` changes.
  *
  * While the tab is visible, reloads every `every` ms and after each action. With `every` 0, loads until the API has
- * answered. An error keeps the last data. `inBackground` also polls in a hidden tab.
+ * answered. An error keeps the last data. `inBackground` also polls in a hidden tab. A new `version` loads again,
+ * and keeps the data meanwhile.
  * @template Data
  * @param {string} key
  * @param {() => Data} load
  * @returns {Resource<Awaited<Data>>}
  */
-export function useResource(key, load, every = POLL_MS, { inBackground = false } = {}) {
+export function useResource(key, load, every = POLL_MS, { inBackground = false, version = 0 } = {}) {
   const [state, setState] = useState({});
   useEffect(() => {
     const unmounted = new AbortController();
@@ -57,7 +58,7 @@ export function useResource(key, load, every = POLL_MS, { inBackground = false }
       unmounted.abort();
       clearTimeout(timer);
     };
-  }, [key, every]);
+  }, [key, every, version]);
   return state.key === key ? state : {};
 }
 
@@ -73,6 +74,8 @@ export const useApi = (path, query, every) =>
  * @type {<Path extends string>(path: Path, query?: object) => Resource<Fetched<Path>>}
  */
 export const useList = (path, query) => useApi(path, { limit: 50, ...query, tab: null });
+
+export const useAgent = (name) => useApi("agents", {}, 0).data?.items.find((agent) => agent.name === name);
 
 /** Return `{run, busy, error, result}` for an action. Polled data reloads after it. */
 export function useAction(action) {
@@ -93,10 +96,12 @@ export function useAction(action) {
   return { ...state, run };
 }
 
-/** Build a submit listener that passes the form's values to `handler`. */
+/** Build a submit listener that passes the form's values to `handler`. Those of one-line fields are trimmed. */
 export const withValues = (handler) => (event) => {
   event.preventDefault();
-  handler(Object.fromEntries(new FormData(event.currentTarget)));
+  const form = event.currentTarget;
+  const trim = ([name, value]) => [name, form.elements.namedItem(name) instanceof HTMLInputElement ? value.trim() : value];
+  handler(Object.fromEntries([...new FormData(form)].map(trim)));
 };
 
 export function submitOnControlEnter(event) {
@@ -111,7 +116,13 @@ export function useSelectableList(path, query) {
   const rows = list.data?.items ?? [];
   const select = (ids) => setState({ ids, frozen: list });
   useWindowEvent("hashchange", () => select([]));
+  const drop = (id) =>
+    setState(({ ids, frozen }) => ({
+      ids: ids.filter((each) => each !== id),
+      frozen: frozen && { data: { ...frozen.data, items: frozen.data?.items.filter((row) => row.id !== id) ?? [] } },
+    }));
   const selection = {
+    drop,
     rows: rows.filter((row) => ids.includes(row.id)),
     has: (row) => ids.includes(row.id),
     toggle: ({ id }) => select(ids.includes(id) ? ids.filter((each) => each !== id) : [...ids, id]),

@@ -81,6 +81,23 @@ export function interleave(steps, entries, reply = "") {
   return [...steps.flatMap((step) => [...before(step.number), withLog(step)]), ...before(undefined)];
 }
 
+/** Return whether a run has left the queue without starting. */
+export const wasRemoved = ({ status, attempt }) => status === "cancelled" && attempt === 0;
+
+/**
+ * Return the runs of a list by execution with the oldest first.
+ *
+ * That list has a removed run at the time of its removal. Here, it stays behind the turns for which it has waited.
+ */
+export function orderTurns(newestFirst) {
+  const turns = [];
+  for (const run of newestFirst) {
+    const later = wasRemoved(run) ? turns.findIndex((each) => Date.parse(each.created_at) > Date.parse(run.created_at)) : 0;
+    turns.splice(later < 0 ? turns.length : later, 0, run);
+  }
+  return turns;
+}
+
 const isText = (value) => typeof value === "string";
 
 /** Return the file changes in a step's data as `{path, old, new}`, or none if one of them is incomplete. */

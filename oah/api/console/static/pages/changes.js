@@ -1,8 +1,9 @@
 // Named changes, and the table of one change's repositories.
 import { Badge, Card, ExternalLink, Loaded, PageHeader, SessionLink, Stat, Time } from "../components/basics.js";
 import { Filters, PagedTable, stateOptions, Table, workspaceColumn } from "../components/table.js";
-import { workspaceName } from "../lib/auth.js";
-import { authorName, cost, count, number, words } from "../lib/format.js";
+import { useActors } from "../lib/actors.js";
+import { inWorkspace, workspaceName } from "../lib/auth.js";
+import { cost, count, number, words } from "../lib/format.js";
 import { useApi } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { href } from "../lib/router.js";
@@ -10,13 +11,14 @@ import { href } from "../lib/router.js";
 const NEEDS_USER = "needs_you";
 
 export function Changes() {
+  const actors = useActors();
   /** @type {Columns<"ChangeSummary">} */
   const columns = {
     Name: (row) =>
       html`<a href=${href(`changes/${row.name}`, { workspace: workspaceName(row.workspace_id) })}>${row.name}</a>`,
     Repositories: (row) => number(row.repositories),
     Workspace: workspaceColumn(),
-    "Started by": (row) => authorName(row.created_by),
+    "Started by": (row) => actors.name(row.created_by),
     Started: (row) => html`<${Time} at=${row.created_at} />`,
   };
   return html`<${PageHeader} title="Changes" description="One prompt or script in many repositories." />
@@ -76,7 +78,7 @@ export function Change({ id, query: { workspace, state } }) {
     const options = stateOptions(NEEDS_USER, ...Object.keys(change.totals.states));
     const rows = change.items.filter((row) => !state || (state === NEEDS_USER ? row.needs_user : row.state === state));
     return html`<${PageHeader} title=${change.name}
-        description=${html`Publish, requeue, stop or close it with <code>oah change</code>.`} />
+        description=${html`${inWorkspace(workspace)} Publish, requeue, stop or close it with <code>oah change</code>.`} />
       <${Totals} change=${change} />
       <${Card}>
         <${Filters} fields=${{ state: { label: "State", options } }} keep=${{ workspace }} />

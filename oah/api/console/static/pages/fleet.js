@@ -11,28 +11,32 @@ import { href } from "../lib/router.js";
 
 const EFFECTS = {
   cordon: "No new runs start there. Active runs continue.",
-  uncordon: "New runs can start there again.",
+  uncordon: "New runs can start there again, and a drain is cancelled.",
 };
 const AT_DEADLINE = {
   requeue: "Stop them, and start them again on another worker",
   wait: "Let them finish",
   fail: "Stop them, and fail them",
 };
+const ENDINGS = { requeue: "move to another worker", wait: "may finish", fail: "fail" };
 
-function DrainButton({ title, path }) {
+/** `worker` is absent for a pool. */
+function DrainButton({ title, path, worker }) {
   const drain = ({ minutes, ...options }) => post(path, { deadline_seconds: Math.round(60 * Number(minutes)), ...options });
-  return html`<${FormButton} label="Drain" title=${title} confirm="Drain" action=${drain}>
-    <p>No new runs start there. Each worker exits when it has no runs left.</p>
+  const current = worker?.drain_then ?? "requeue";
+  const endings = { [current]: AT_DEADLINE[current], ...AT_DEADLINE };
+  return html`<${FormButton} label=${worker?.draining ? "Change drain" : "Drain"} title=${title} confirm="Drain" action=${drain}>
+    <p>No new runs start there. Each worker exits when it has no runs left. This replaces an earlier drain.</p>
     <${Field} label="Deadline in minutes" name="minutes" type="number" min="0" max="10080" step="any" defaultValue="5" required />
-    <${Field} label="Runs that are still active then" name="then" options=${AT_DEADLINE} />
+    <${Field} label="Runs that are still active then" name="then" options=${endings} />
     <p class="muted">A coding agent that is started again continues its turn. A script starts from the beginning, or fails if its recovery strategy is <code>fail</code>.</p>
   <//>`;
 }
 
-function commands(kind, id, name, offered) {
+function commands(kind, id, name, offered, worker) {
   function button(command) {
     const [title, path] = [`${words(command)} ${kind} ${name}?`, `${kind}s/${encodeURIComponent(id)}/${command}`];
-    if (command === "drain") return html`<${DrainButton} title=${title} path=${path} />`;
+    if (command === "drain") return html`<${DrainButton} title=${title} path=${path} worker=${worker} />`;
     return html`<${ConfirmButton} label=${words(command)} title=${title} text=${EFFECTS[command]} action=${() => post(path)} />`;
   }
   return html`<div class="actions">${Object.keys(offered)
@@ -41,6 +45,10 @@ function commands(kind, id, name, offered) {
 }
 
 const slots = (used, total) => html`<${Meter} value=${used} max=${total} label="${used} / ${total}" />`;
+
+/** A pool's `slots` leaves out the workers that take no runs, although its `running` includes their runs. */
+const poolSlots = (/** @type {Doc<"Pool">} */ { running, idle_slots: free }) =>
+  html`<${Meter} value=${running} max=${running + free} label="${running} in use, ${free} free" />`;
 
 function Pools() {
   const pauses = useApi("pauses").data?.items ?? [];
@@ -53,7 +61,7 @@ function Pools() {
       ${isPaused(row.pool) && html` <${Badge} state="paused" />`}`,
     Workers: (row) => number(row.workers),
     Desired: (row) => row.desired,
-    Slots: (row) => slots(row.running, row.slots),
+    Slots: poolSlots,
     "Ready sessions": (row) => number(row.ready),
     "Oldest wait": (row) => duration(row.oldest_wait_seconds),
     "Wait p95": (row) => duration(row.wait_p95_seconds),
@@ -67,6 +75,10 @@ function Pools() {
 function workerState(/** @type {Doc<"Worker">} */ worker) {
   const { protection } = worker;
   return html`<${Badge} state=${["draining", "cordoned"].find((flag) => worker[flag]) ?? worker.state} />
+    ${
+      worker.drain_deadline &&
+      html`<br /><small>Deadline <${Time} at=${worker.drain_deadline} /><br />Then runs ${ENDINGS[worker.drain_then]}</small>`
+    }
     ${worker.use && html`<br /><small>Single use: ${worker.use}</small>`}
     ${protection?.gap && !protection.single_use && html`<br /><small>Warning: ${protection.gap}</small>`}
     ${protection?.agent_sandbox === false && html`<br /><small>Warning: agents' own sandboxes cannot start</small>`}
@@ -74,8 +86,8 @@ function workerState(/** @type {Doc<"Worker">} */ worker) {
 }
 
 function Workers({ pool, cursor }) {
-  const actions = ({ id, name, cordoned, draining }) =>
-    commands("worker", id, name, { cordon: !cordoned, uncordon: cordoned, drain: !draining });
+  const actions = (row) =>
+    commands("worker", row.id, row.name, { cordon: !row.cordoned, uncordon: row.cordoned, drain: true }, row);
   /** @type {Columns<"Worker">} */
   const columns = {
     Worker: (row) => html`<strong>${row.name}</strong><br /><small>${row.host}</small>`,
@@ -95,6 +107,13 @@ function Workers({ pool, cursor }) {
   <//>`;
 }
 
+/** The controller also records decisions that it has no target to apply to. */
+function decisionOutcome(/** @type {Doc<"ScaleDecision">} */ { outcome, detail }) {
+  const why = detail.why === "no scaling target is configured" ? "Autoscaling is off" : (detail.why ?? detail.error);
+  return html`<${Badge} state=${outcome === "held" ? "not_applied" : outcome} />
+    ${why && html`<div class="wrap"><small>${why}</small></div>`}`;
+}
+
 function Decisions({ cursor }) {
   const view = (row) => openDialog(html`<${Dialog} title="Scaling decision"><${Json} value=${row} /><//>`);
   /** @type {Columns<"ScaleDecision">} */
@@ -103,12 +122,12 @@ function Decisions({ cursor }) {
     Pool: (row) => row.pool,
     Size: (row) => `${row.current} → ${row.desired}`,
     Reason: (row) => html`<div class="wrap">${words(row.reason)}</div>`,
-    Outcome: (row) => html`<${Badge} state=${row.outcome} />`,
+    Outcome: decisionOutcome,
     Inputs: (row) => html`<button onClick=${() => view(row)}>View</button>`,
   };
   return html`<${Card} title="Scaling decisions">
     <${PagedTable} resource=${useList("controller/decisions", { cursor, limit: 20 })} columns=${columns}
-      empty="No scaling decisions" hint="The controller records its decisions here when autoscaling is on." />
+      empty="No scaling decisions" hint="The controller records here each new size that it wants for a pool." />
   <//>`;
 }
 

@@ -36,9 +36,8 @@ const PROBLEM_PAGES = {
 function Slots() {
   const pools = useApi("pools").data?.items;
   const total = (field) => sum(pools, (pool) => pool[field]);
-  const value = pools ? `${total("running")} / ${total("slots")}` : number(null);
-  return html`<${Stat} label="Slots in use" value=${value}
-    note=${pools && `on ${count(total("workers"), "worker")}`} to="#/fleet" />`;
+  return html`<${Stat} label="Slots in use" value=${number(pools && total("running"))}
+    note=${pools && `${number(total("idle_slots"))} free, on ${count(total("workers"), "worker")}`} to="#/fleet" />`;
 }
 
 function Activity(/** @type {Props} */ { activity: { queued, running, waiting, buckets }, minutes }) {

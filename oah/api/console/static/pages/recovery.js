@@ -18,8 +18,10 @@ import { BatchButton, DismissButton, REDRIVE, requeueListed, requeueMatching } f
 import { Dialog, openDialog } from "../components/dialog.js";
 import { RUN_COLUMNS } from "../components/run-columns.js";
 import { Filters, PagedTable, stateOptions, workspaceFilter } from "../components/table.js";
+import { useActors } from "../lib/actors.js";
 import { can } from "../lib/auth.js";
-import { describeChanges, keyName, number, shortId, words, workerName } from "../lib/format.js";
+import { describeError, reasonName } from "../lib/errors.js";
+import { describeChanges, number, shortId, words, workerName } from "../lib/format.js";
 import { useApi, useList, useSelectableList } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 
@@ -31,7 +33,7 @@ function Summary(/** @type {Doc<"RecoveryOverview">} */ { counts, reasons, ...ti
       to="#/runs?recovery_state=${state}" />`;
   const bar = ({ reason, count }) =>
     html`<div class="row spread">
-      ${words(reason)}<${Meter} value=${count} max=${reasons[0].count} label=${number(count)} />
+      ${reasonName(reason)}<${Meter} value=${count} max=${reasons[0].count} label=${number(count)} />
     </div>`;
   const latest = {
     "Newest in quarantine": html`<${Time} at=${times.newest_quarantined_at} />`,
@@ -51,21 +53,25 @@ function Summary(/** @type {Doc<"RecoveryOverview">} */ { counts, reasons, ...ti
     }`;
 }
 
+const explainQuarantine = (/** @type {Doc<"ListedRun">} */ { recovery, note }) =>
+  html`<div class="wrap">
+    ${reasonName(recovery?.reason ?? "unknown")}
+    ${recovery?.calls_in_doubt?.map((call) => html`<div><small>May have acted:</small> <code>${call}</code></div>`)}
+    ${note && html`<div><small>Note:</small> ${note}</div>`}
+  </div>`;
+
 function Quarantine({ query }) {
   const [runs, selection] = useSelectableList("runs", { cursor: query.cursor, ...QUARANTINED });
   const { Run, Prompt, Agent } = RUN_COLUMNS;
   /** @type {Columns<"ListedRun">} */
   const columns = {
     Run,
-    Reason: (run) => words(run.recovery?.reason ?? "unknown"),
-    "May have acted": (run) =>
-      run.recovery?.calls_in_doubt?.map((call) => html`<div class="wrap"><code>${call}</code></div>`),
+    Reason: explainQuarantine,
     Prompt,
     Agent,
     Recoveries: (run) => run.recovery_attempts,
-    Note: (run) => run.note && html`<div class="wrap">${run.note}</div>`,
     Quarantined: (run) => html`<${Time} at=${run.ended_at} />`,
-    Actions: can("operate") && (({ id }) => html`<${DismissButton} id=${id} />`),
+    Actions: can("operate") && (({ id }) => html`<${DismissButton} id=${id} onDone=${() => selection.drop(id)} />`),
   };
   const actions = html`<${BatchButton} label="Requeue selected" operation=${requeueListed(QUARANTINED)}
       selection=${selection} />
@@ -98,7 +104,8 @@ function DeadLetters({ query }) {
     Kind: (row) => words(row.kind),
     State: (row) => html`<${Badge} state=${row.state} />`,
     "Error code": (row) => html`<code>${row.code}</code>`,
-    Reason: (row) => html`<span class="clip" title=${row.reason}>${row.reason}</span>`,
+    Reason: ({ reason }) =>
+      html`<span class="clip" title=${reason}>${/^\w+$/.test(reason) ? reasonName(reason) : describeError({ message: reason }).text}</span>`,
     Attempts: (row) => row.attempts,
     "Last failure": (row) => html`<${Time} at=${row.last_at} />`,
     Payload: ({ id }) => html`<button onClick=${() => openDialog(html`<${LetterDialog} id=${id} />`)}>View</button>`,
@@ -123,10 +130,8 @@ const AuditDetails = ({ action, data }) =>
     : html`<${Labels} values=${data} />`;
 
 function AuditLog({ query }) {
-  const keys = useApi(can("admin") && "keys", {}, 0).data?.items ?? [];
-  // The table shows a key by its name, so the filter takes that name too.
-  const key = keys.findLast(({ name }) => name === query.actor);
-  const records = useList("audit", { ...query, ...(key && { actor: `key:${key.id}` }) });
+  const actors = useActors();
+  const records = useList("audit", actors.resolve(query));
   const fields = {
     action: { label: "Action" },
     actor: { label: "Actor" },
@@ -137,8 +142,7 @@ function AuditLog({ query }) {
   const columns = {
     Time: (row) => html`<${Time} at=${row.at} />`,
     Action: (row) => html`<code>${row.action}</code>`,
-    Actor: ({ actor }) =>
-      html`<span title=${actor}>${keyName(actor, keys) ?? workerName(actor)}</span>`,
+    Actor: ({ actor }) => html`<span title=${actor}>${actors.name(actor)}</span>`,
     Subject: ({ subject }) => html`<${AuditSubject} subject=${subject} />`,
     Details: (row) => html`<div class="wrap"><${AuditDetails} action=${row.action} data=${row.data} /></div>`,
   };

@@ -1,5 +1,5 @@
 // One run: its reply, timeline, diff, terminal and recording.
-import { PastActivity } from "../components/activity.js";
+import { Activity } from "../components/activity.js";
 import {
   Badge,
   Card,
@@ -18,7 +18,7 @@ import { Playback } from "../components/playback.js";
 import { Reply, RunNotices } from "../components/reply.js";
 import { LiveTerminal } from "../components/terminal.js";
 import { Timeline } from "../components/timeline.js";
-import { useActorName } from "../lib/actors.js";
+import { useActors } from "../lib/actors.js";
 import { can, workspaceName } from "../lib/auth.js";
 import {
   NONE,
@@ -29,12 +29,14 @@ import {
   mebibytes,
   number,
   runState,
+  sentence,
   shortId,
   words,
   workerName,
 } from "../lib/format.js";
 import { useApi } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
+import { useUsageGap } from "../lib/usage-gap.js";
 
 const SHOWN_LINKS = 20;
 
@@ -53,7 +55,7 @@ function Summary(/** @type {Props} */ { run }) {
     Predecessors: runLinks(run.after ?? []),
     Dependents: runLinks(dependents.map((each) => each.id).reverse()),
     Agent: session?.agent,
-    "Submitted by": useActorName(run.actor)?.split(/(?=@)/).map((part) => html`${part}<wbr />`),
+    "Submitted by": useActors().name(run.actor)?.split(/(?=@)/).map((part) => html`${part}<wbr />`),
     Workspace: workspaceName(run.workspace_id),
     Class: words(run.class),
     Worker: workerName(run.worker_id),
@@ -76,17 +78,22 @@ function Summary(/** @type {Props} */ { run }) {
     "CPU time": duration(run.cpu_seconds),
     "Peak memory": mebibytes(run.peak_memory_bytes),
   };
+  const gap = useUsageGap(session?.agent, session ? [run] : []);
   const reported = Object.values(usage).some((value) => value !== NONE);
   return html`<div class="detail">
     <div class="stack">
       <${Card} title="Prompt" padded><p class="text">${run.input}</p><//>
-      <${Card} title="Reply" padded>${isFinished(run) && html`<${PastActivity} run=${run} />`}<${Reply} run=${{ ...run, agent: session?.agent }} /><//>
+      <${Card} title="Reply" padded>
+        <${Activity} run=${{ ...run, agent: session?.agent }} live=${!isFinished(run)} />
+        ${isFinished(run) && html`<${Reply} run=${run} />`}
+      <//>
       <${Timeline} run=${run} />
     </div>
     <div class="stack">
       <${Card} title="Details" padded><${Facts} items=${facts} /><//>
       <${Card} title="Usage" padded>
         ${reported ? html`<${Facts} items=${usage} />` : html`<p class="muted">None reported.</p>`}
+        ${gap && html`<small>${sentence(gap)}.</small>`}
       <//>
     </div>
   </div>`;

@@ -11,6 +11,7 @@ import {
   useAgentFilter,
   workspaceFilter,
 } from "../components/table.js";
+import { useActors } from "../lib/actors.js";
 import { can } from "../lib/auth.js";
 import { number, UNFINISHED } from "../lib/format.js";
 import { useApi, useSelectableList } from "../lib/hooks.js";
@@ -54,7 +55,8 @@ function MatchingActions({ query: { cursor: _cursor, limit: _limit, ...filter } 
     ${can("operate") && allows(REQUEUEABLE) && html`<${BatchButton} label="Requeue all matching" operation=${requeue} />`}`;
 }
 
-export function Runs({ query }) {
+export function Runs({ query: entered }) {
+  const query = useActors().resolve(entered);
   const [runs, selection] = useSelectableList("runs", query);
   const failures = useApi("runs", { status: "failed,timed_out", limit: 200 }, 0).data?.items ?? [];
   const codes = [...failures, ...(runs.data?.items ?? [])].flatMap((run) => run.error?.code ?? []).sort();

@@ -3,6 +3,7 @@ import { ActionButton, Badge, Card, Facts, Loaded, Notice, PageHeader, RunLink, 
 import { ConfirmButton, Field, FormButton } from "../components/dialog.js";
 import { SessionFields, toSession } from "../components/session-fields.js";
 import { PagedTable, workspaceColumn } from "../components/table.js";
+import { useActors } from "../lib/actors.js";
 import { patch, post, remove } from "../lib/api.js";
 import { can, workspaceName } from "../lib/auth.js";
 import { useFormDraft } from "../lib/drafts.js";
@@ -66,13 +67,13 @@ export function Schedules({ query }) {
     <${Card}><${PagedTable} resource=${useList("schedules", query)} columns=${columns} empty="No schedules" /><//>`;
 }
 
-/** @type {Columns<"Firing">} */
-const FIRING_COLUMNS = {
+/** @returns {Columns<"Firing">} */
+const listFiringColumns = (actors) => ({
   Time: (row) => html`<${Time} at=${row.at} />`,
   Outcome: (row) => html`<${Badge} state=${outcomeOf(row)} />`,
   Run: (row) => row.run_id && html`<${RunLink} id=${row.run_id} />`,
-  Detail: ({ outcome, detail }) => (outcome === "triggered" ? `Started by hand: ${detail}` : detail),
-};
+  Detail: ({ outcome, detail }) => (outcome === "triggered" ? `Started by ${actors.name(detail)}` : detail),
+});
 
 function Details(/** @type {Props} */ { schedule }) {
   const session = /** @type {any} */ (schedule.session) ?? {};
@@ -97,6 +98,7 @@ function Details(/** @type {Props} */ { schedule }) {
 export function Schedule({ id, query }) {
   const path = `schedules/${id}`;
   const firings = useList(`schedules/${id}/firings`, query);
+  const columns = listFiringColumns(useActors());
   const last = !query.cursor && firings.data?.items[0];
   const show = (schedule) => html`<${PageHeader} title=${schedule.name} state=${stateOf(schedule)}
       description=${html`<code>${schedule.cron}</code> ${schedule.timezone}`}>
@@ -115,6 +117,6 @@ export function Schedule({ id, query }) {
       <${Card} title="Prompt" padded><p class="text">${schedule.run.input}</p><//>
       <${Details} schedule=${schedule} />
     </div>
-    <${Card} title="History"><${PagedTable} resource=${firings} columns=${FIRING_COLUMNS} empty="No runs yet" /><//>`;
+    <${Card} title="History"><${PagedTable} resource=${firings} columns=${columns} empty="No runs yet" /><//>`;
   return html`<${Loaded} resource=${useApi(path)}>${show}<//>`;
 }

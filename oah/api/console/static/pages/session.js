@@ -19,11 +19,12 @@ import { Children } from "../components/children.js";
 import { Conversation } from "../components/conversation.js";
 import { ConfirmButton } from "../components/dialog.js";
 import { Diff, useView, ViewToggle } from "../components/diff.js";
+import { useImageRefresh } from "../components/images.js";
 import { PromptBox } from "../components/prompt-box.js";
 import { SessionFiles } from "../components/session-files.js";
 import { WorkspaceSwitch } from "../components/workspace-switch.js";
 import { get, post, remove } from "../lib/api.js";
-import { useActorName } from "../lib/actors.js";
+import { useActors } from "../lib/actors.js";
 import { can, workspaceName } from "../lib/auth.js";
 import {
   compact,
@@ -41,6 +42,7 @@ import { useAction, useApi, useResource } from "../lib/hooks.js";
 import { html, useRef } from "../lib/preact.js";
 import { postOnce } from "../lib/requests.js";
 import { href, withQuery } from "../lib/router.js";
+import { useUsageGap } from "../lib/usage-gap.js";
 import { isAutomaticReview, listForgeLinks, reviewName } from "../lib/watched.js";
 
 const TURNS_PER_PAGE = 20;
@@ -110,7 +112,7 @@ function Details(/** @type {Props} */ { session }) {
   const facts = {
     Key: session.key,
     "Erase with": session.key && html`<code>${eraseCommand(session.key, session.workspace_id)}</code>`,
-    "Started by": useActorName(session.actor),
+    "Started by": useActors().name(session.actor),
     Agent: session.agent,
     Model: session.model,
     Workspace: workspaceName(session.workspace_id),
@@ -159,13 +161,14 @@ function useLimits(run) {
 }
 
 /** Show the session's cost, the limits of its last run, and the workspace's budget. */
-function Spending(/** @type {Props} */ { session, latest: [run] }) {
+function Spending(/** @type {Props} */ { session, latest }) {
   const { usage } = session.conversation ?? session;
   const budget = useApi(`workspaces/${session.workspace_id}/usage`, {}, 30_000).data?.budget;
   const parts = [
     usage.cost_usd != null && cost(usage),
     usage.output_tokens != null && `${tokens(usage)} tokens`,
-    ...useLimits(run),
+    useUsageGap(session.agent, latest),
+    ...useLimits(latest[0]),
     budget?.max_cost_usd != null &&
       `workspace budget: ${dollars(budget.used.cost_usd ?? 0)} of ${dollars(budget.max_cost_usd)}`,
     budget?.max_tokens != null && `workspace budget: ${tokens(budget.used)} of ${compact(budget.max_tokens)} tokens`,
@@ -173,8 +176,17 @@ function Spending(/** @type {Props} */ { session, latest: [run] }) {
   return parts.filter(Boolean).map((part) => ` · ${part}`);
 }
 
+/** A fork has no title until its first prompt, so it is named after its source. */
+function useTitle(/** @type {Doc<"Session">} */ session) {
+  const [own, sourceId] = [sessionTitle(session), session.forked_from];
+  const source = useApi(!own && sourceId && `sessions/${sourceId}`, {}, 0).data;
+  if (own) return own;
+  return sourceId ? `Fork of ${sessionTitle(source ?? {}) || `session ${shortId(sourceId)}`}` : `Session ${shortId(session.id)}`;
+}
+
 function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
   const { id, holds } = session;
+  useImageRefresh(session);
   // A key's sessions are one conversation, which its latest session continues.
   const named = session.key && { key: session.key, workspace: session.workspace_id };
   const turns = { ...(named || { session: id }), sort: "execution" };
@@ -191,7 +203,7 @@ function SessionView(/** @type {Props} */ { session, query: { cursor, tab } }) {
     ? "Some of its files are not saved. Retention deletes their only copy, and a single-use pool does so after an hour."
     : "A new prompt can reopen it until retention deletes its files.";
   const tabs = { ...(inGit && { changes: Changes }), details: Details, ...(can("run") && { files: SessionFiles }) };
-  return html`<${PageHeader} title=${sessionTitle(session) || `Session ${shortId(id)}`} state=${sessionState(session)}
+  return html`<${PageHeader} title=${useTitle(session)} state=${sessionState(session)}
       description=${html`<span class="id">${id}</span>${session.key && ` · key ${session.key}`}<${Spending} session=${session} latest=${latest} />`}>
       ${listForgeLinks(session, latest).map(({ name, url }) => html`<a class="button" href=${url} target="_blank" rel="noopener noreferrer">${name}</a>`)}
       <a class="button" href=${href("runs", { session: id })}>List runs</a>

@@ -11,6 +11,7 @@ import {
   workspaceColumn,
   workspaceFilter,
 } from "../components/table.js";
+import { useActors } from "../lib/actors.js";
 import {
   authorName,
   cost,
@@ -77,7 +78,7 @@ export function Sessions({ query }) {
     <//>
     <${Card}>
       <${Filters} fields=${fields} />
-      <${PagedTable} resource=${useList("sessions", { ...query, ...(!query.q && { latest: true }) })} columns=${columns}
+      <${PagedTable} resource=${useList("sessions", { ...useActors().resolve(query), ...(!query.q && { latest: true }) })} columns=${columns}
         empty="No sessions found" hint="Change the filters, or create a session." />
     <//>`;
 }

@@ -4,15 +4,20 @@ import { ConfirmButton, Field, FormButton, withoutBlanks } from "../components/d
 import { SecretField } from "../components/secret-field.js";
 import { PagedTable, stateOptions } from "../components/table.js";
 import { get, patch, post, put, remove } from "../lib/api.js";
-import { can, workspaceName, workspaces } from "../lib/auth.js";
+import { can, findWorkspace, identity, inWorkspace, workspaces } from "../lib/auth.js";
+import { matchesPattern } from "../lib/choices.js";
 import { actorName, cost, dollars, number, tokens, words } from "../lib/format.js";
 import { useApi, useList, useResource } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { navigate, withQuery } from "../lib/router.js";
 
 const clipped = (text) => html`<span class="clip" title=${text}>${text}</span>`;
-const about = (workspace) => workspaces().length > 1 && `In the workspace ${workspaceName(workspace)}.`;
-const item = (kind, name) => `${kind}/${encodeURIComponent(name)}`;
+
+/** Return an item's route. The API would take a slash or a dot segment for part of another route. */
+function item(kind, name) {
+  if (/\/|^\.{0,2}$/.test(name)) throw new Error(`“${name}” is not a valid name. Use letters, digits and dashes.`);
+  return `${kind}/${encodeURIComponent(name)}`;
+}
 
 /** Saving replaces an item of the same name, which a form that adds one must not do. */
 async function requireUnused(kind, name, workspace) {
@@ -33,7 +38,7 @@ function RepositoryForm({ workspace, stored = /** @type {any} */ ({}), ...button
     html`<${Field} name=${name} label=${label} defaultValue=${stored[name]} ...${props} />`;
   const secret = (name, label) =>
     html`<${SecretField} workspace=${workspace} name=${name} label=${label} defaultValue=${stored[name]} />`;
-  return html`<${FormButton} about=${about(workspace)} ...${button} action=${save}>
+  return html`<${FormButton} about=${inWorkspace(workspace)} ...${button} action=${save}>
     ${field("name", "Name", { required: true, readonly: Boolean(stored.name) })}
     ${field("url", "URL", { required: true, placeholder: "https://git.example.com/team/shop.git" })}
     <div class="columns">
@@ -44,20 +49,41 @@ function RepositoryForm({ workspace, stored = /** @type {any} */ ({}), ...button
   <//>`;
 }
 
-/** Name the schedules whose firings need a repository. */
-function Dependents({ workspace, name }) {
-  const schedules = useApi("schedules", { workspace, limit: 500 }, 0).data?.items ?? [];
-  const uses = (/** @type {any} */ { repository }) => (repository?.name ?? repository) === name;
-  const names = schedules.filter(({ session }) => uses(session ?? {})).map((each) => each.name);
+const useSchedules = (workspace) => useApi("schedules", { workspace, limit: 500 }, 0).data?.items ?? [];
+
+const warnOf = (effect, items) =>
+  items.length > 0 && html` <strong>${effect}: ${items.map((each) => each.name ?? each.url).join(", ")}.</strong>`;
+
+/** Name the schedules whose firings need a repository. That of a change has patterns in the place of a name. */
+function RepositoryUsers({ workspace, name }) {
+  const named = (/** @type {any} */ { session }) => session?.repository?.name ?? session?.repository;
+  const selects = (schedule) => String(named(schedule)).split(/[\s,]+/).some((pattern) => matchesPattern(name, pattern));
+  const schedules = useSchedules(workspace);
   return html`Its sessions and its secret are kept.
-    ${names.length > 0 && html` <strong>These schedules use it, and will no longer run: ${names.join(", ")}.</strong>`}`;
+    ${warnOf("These schedules use it, and will no longer run", schedules.filter((each) => !each.change && named(each) === name))}
+    ${warnOf("These schedules select it for a change, and will leave it out", schedules.filter((each) => each.change && selects(each)))}`;
+}
+
+/** Return whether a field of a document, at any depth, has this secret's name. */
+const refersTo = (document, name) =>
+  Object.entries(document ?? {}).some(([field, value]) =>
+    typeof value === "object" ? refersTo(value, name) : value === name && /secret(_name)?$/.test(field),
+  );
+
+function SecretUsers({ workspace, name }) {
+  const repositories = useApi("repositories", { workspace }, 0).data?.items ?? [];
+  const webhooks = useApi("webhooks", { workspace, limit: 500 }, 0).data?.items ?? [];
+  const users = { repositories, schedules: useSchedules(workspace), webhooks };
+  return html`Runs that need it will fail.
+    ${refersTo(findWorkspace(workspace).defaults, name) && html` <strong>The workspace's defaults use it.</strong>`}
+    ${Object.entries(users).map(([kind, items]) => warnOf(`These ${kind} use it`, items.filter((each) => refersTo(each, name))))}`;
 }
 
 function Repositories({ workspace }) {
   const actions = (row) => html`<div class="actions">
     <${RepositoryForm} label="Edit" title="Edit ${row.name}" workspace=${workspace} stored=${row} />
-    <${ConfirmButton} about=${about(workspace)} label="Delete" title="Delete ${row.name}?" 
-      text=${html`<${Dependents} workspace=${workspace} name=${row.name} />`}
+    <${ConfirmButton} about=${inWorkspace(workspace)} label="Delete" title="Delete ${row.name}?"
+      text=${html`<${RepositoryUsers} workspace=${workspace} name=${row.name} />`}
       action=${() => remove(item("repositories", row.name), { workspace })} />
   </div>`;
   /** @type {Columns<"RepositoryOptions">} */
@@ -79,13 +105,14 @@ function Secrets({ workspace }) {
     await put(item("secrets", name), { value: value.trim() }, { workspace });
   }
   const form = (label, name) =>
-    html`<${FormButton} about=${about(workspace)} label=${label} action=${(values) => save(values, !name)}>
+    html`<${FormButton} about=${inWorkspace(workspace)} label=${label} action=${(values) => save(values, !name)}>
       <${Field} label="Name" name="name" defaultValue=${name} readonly=${Boolean(name)} required />
       <${Field} label="Value" name="value" class="concealed" rows="3" spellcheck=${false} required />
     <//>`;
   const actions = ({ name }) => html`<div class="actions">
     ${form("Replace", name)}
-    <${ConfirmButton} about=${about(workspace)} label="Delete" title="Delete ${name}?" text="Runs that need it will fail." action=${() => remove(item("secrets", name), { workspace })} />
+    <${ConfirmButton} about=${inWorkspace(workspace)} label="Delete" title="Delete ${name}?"
+      text=${html`<${SecretUsers} workspace=${workspace} name=${name} />`} action=${() => remove(item("secrets", name), { workspace })} />
   </div>`;
   /** @type {Columns<"Secret">} */
   const columns = {
@@ -108,8 +135,20 @@ async function listKeys(workspace) {
   return { ...page, items: page.items.filter((key) => [workspace, null].includes(key.workspace_id)) };
 }
 
+const isUsable = (key) => !key.revoked_at && !(Date.parse(key.expires_at) <= Date.now());
+
+function describeRevocation(key, keys) {
+  const admins = keys.filter((each) => each.scopes.includes("admin") && !each.sign_in && isUsable(each));
+  if (admins.length === 1 && admins[0] === key) {
+    return html`<strong>This is the only admin key, so revoking it can lock you out.</strong> Create another first.
+      Afterwards, you would need <code>oah key create --name admin --scope admin --direct</code> on the server.`;
+  }
+  return `This cannot be undone.${identity().actor === `key:${key.id}` ? " You are signed in with this key." : ""}`;
+}
+
 function Keys({ workspace }) {
-  const create = html`<${FormButton} about=${about(workspace)} label="Create key" reveals action=${({ name, scope }) => post("keys", { name, workspace, scopes: [scope] })}>
+  const keys = useResource(workspace, () => listKeys(workspace));
+  const create = html`<${FormButton} about=${inWorkspace(workspace)} label="Create key" reveals action=${({ name, scope }) => post("keys", { name, workspace, scopes: [scope] })}>
     <${Field} label="Name" name="name" required />
     <${Field} label="Scope" name="scope" options=${stateOptions("run", "read", "operate", "manage")} />
   <//>`;
@@ -124,12 +163,12 @@ function Keys({ workspace }) {
       row.revoked_at
         ? html`<${Badge} state="revoked" />`
         : html`<div class="actions">
-          <${ConfirmButton} about=${row.workspace_id ? about(workspace) : "This key reaches all workspaces."} label="Revoke" title="Revoke ${row.name}?" text="This cannot be undone." action=${() => remove(item("keys", row.id))} />
+          <${ConfirmButton} about=${row.workspace_id ? inWorkspace(workspace) : "This key reaches all workspaces."} label="Revoke" title="Revoke ${row.name}?" text=${describeRevocation(row, keys.data.items)} action=${() => remove(item("keys", row.id))} />
           ${row.person && html`<${EndAccess} person=${row.person} />`}
         </div>`,
   };
   return html`<${Card} title="API keys" actions=${create}>
-    <${PagedTable} resource=${useResource(workspace, () => listKeys(workspace))} columns=${columns} empty="No keys" />
+    <${PagedTable} resource=${keys} columns=${columns} empty="No keys" />
   <//>`;
 }
 
@@ -140,7 +179,7 @@ function Webhooks({ workspace, query }) {
     if (items.some((each) => each.url === url)) throw new Error("This URL has a webhook already.");
     return post("webhooks", { url, workspace });
   }
-  const create = html`<${FormButton} about=${about(workspace)} label="Add webhook" reveals action=${add}>
+  const create = html`<${FormButton} about=${inWorkspace(workspace)} label="Add webhook" reveals action=${add}>
     <${Field} label="URL" name="url" type="url" required />
   <//>`;
   /** @type {Columns<"Webhook">} */
@@ -149,9 +188,9 @@ function Webhooks({ workspace, query }) {
     State: (row) => html`<${Badge} state=${row.active ? "active" : row.off_reason ? "disabled" : "paused"} />
       ${!row.active && row.off_reason && html`<div class="wrap"><small>${row.off_reason}</small></div>`}`,
     Failures: (row) => row.failures,
-    Actions: ({ id, active }) => html`<div class="actions">
+    Actions: ({ id, url, active }) => html`<div class="actions">
       <${ActionButton} label=${active ? "Pause" : "Resume"} action=${() => patch(item("webhooks", id), { active: !active })} />
-      <${ConfirmButton} about=${about(workspace)} label="Delete" title="Delete this webhook?" text="Pending deliveries are dropped." action=${() => remove(item("webhooks", id))} />
+      <${ConfirmButton} about=${inWorkspace(workspace)} label="Delete" title="Delete this webhook?" text="Pending deliveries to ${url} are dropped." action=${() => remove(item("webhooks", id))} />
     </div>`,
   };
   return html`<${Card} title="Webhooks" actions=${create}>
@@ -166,12 +205,12 @@ function BudgetCard({ workspace, kind, title, path, budget, removal, facts }) {
     const { period, max_tokens, max_cost_usd } = stored ? { ...stored, ...edits } : values;
     await put(path, { period, max_tokens: max_tokens || null, max_cost_usd: max_cost_usd || null });
   }
-  const actions = html`<${FormButton} about=${about(workspace)} label="Set ${title.toLowerCase()}" action=${save}>
+  const actions = html`<${FormButton} about=${inWorkspace(workspace)} label="Set ${title.toLowerCase()}" action=${save}>
       <${Field} label="Period" name="period" options=${stateOptions(budget?.period ?? "month", "month", "week", "day")} />
       <${Field} label="Tokens" name="max_tokens" type="number" min="1" defaultValue=${budget?.max_tokens} />
       <${Field} label="Cost in US dollars" name="max_cost_usd" type="number" min="0" step="any" defaultValue=${budget?.max_cost_usd} />
     <//>
-    ${budget && html`<${ConfirmButton} about=${about(workspace)} label="Remove" title="Remove the ${title.toLowerCase()}?" text=${removal} action=${() => remove(path)} />`}`;
+    ${budget && html`<${ConfirmButton} about=${inWorkspace(workspace)} label="Remove" title="Remove the ${title.toLowerCase()}?" text=${removal} action=${() => remove(path)} />`}`;
   const limits = {
     Period: budget ? words(budget.period) : "No budget is set",
     "Token limit": number(budget?.max_tokens),
@@ -189,7 +228,7 @@ function Budget({ workspace }) {
       Cost: cost(budget?.used ?? usage),
       State: budget?.exhausted && "Exhausted: new runs wait",
     };
-    const exhausted = { "Used up by": personal?.exhausted_by.map(actorName).join(", ") || null };
+    const exhausted = { "Used up by": personal?.exhausted_by.map((actor) => actorName(actor)).join(", ") || null };
     return html`<${BudgetCard} workspace=${workspace} kind="budget" title="Budget" budget=${budget} facts=${used}
         path="workspaces/${workspace}/budget" removal="Held runs will start." />
       <${BudgetCard} workspace=${workspace} kind="person_budget" title="Limit per person" budget=${personal} facts=${exhausted}
@@ -200,7 +239,7 @@ function Budget({ workspace }) {
 
 export function Settings({ query }) {
   const chosen = query.workspace ?? "default";
-  const found = workspaces().find((each) => [each.id, each.name].includes(chosen));
+  const found = findWorkspace(chosen);
   if (query.workspace && !found) return html`<${PageHeader} title="Workspace not found" description="This sign-in cannot reach ${chosen}." />`;
   const { id } = found ?? workspaces()[0];
   const tabs = {
