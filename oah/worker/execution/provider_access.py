@@ -15,6 +15,7 @@ from oah.core.model.record import record
 from oah.core.model.sessions.session import Session
 from oah.core.parsing.secret_mask import SecretMask
 from oah.core.policy.providers.proxy_routes import (
+    LIMIT_HOLDER,
     PROXY_HOST_VARIABLE,
     PROXY_URL_VARIABLE,
     RoutePlan,
@@ -262,4 +263,4 @@ class ProviderAccess:
 
 def _has_own_limit(started: StartedRun) -> bool:
     options = started.run.options
-    return "max_tokens" in options or "max_cost_usd" in options
+    return started.session.lane.profile != LIMIT_HOLDER and ("max_tokens" in options or "max_cost_usd" in options)

@@ -226,18 +226,67 @@ def test_a_filter_restarts_each_failure_once_also_in_a_closed_session(site):
 
 def test_the_total_cost_stops_a_batch_until_one_command_raises_it(site):
     site.start_worker(settings={"worker": {"profiles": (AGENT, "noop")}})
-    site.agent.default = reply(usage=Usage(input_tokens=10, output_tokens=5, cost_usd=0.6))
+    paid = reply(usage=Usage(input_tokens=10, output_tokens=5, cost_usd=0.6))
+    site.agent.default = lambda turn: paid if turn.request.input.startswith("Work") else reply()  # It also plays noop.
     chain = [{"name": each, "input": "Work", **({"after": each - 1} if each else {})} for each in range(4)]
     options = "--env ANTHROPIC_API_KEY=dummy --total-cost 1 --idempotency-key night"
     runs = submit_batch(site, chain, options)
     finish(site)
     assert [site.result(each)["code"] for each in runs] == [None, None, "usage_limit", "predecessor_failed"]
     assert {site.client.run(each)["class"] for each in runs} == {"interactive"}
+    assert [each["status"] for each in site.client.runs(agent="noop")] == ["completed"]
     command(site, "requeue --label b=1 --total-cost 5 --yes")
     finish(site)
     again = command(site, f"run batch - --agent {AGENT} --label b=1 {options} --wait", chain)
     assert again.stdout.split()[::2] == runs
     assert again.stderr.splitlines()[-1].split() == ["all", "4", "4", "completed", "-", "60", "$2.40"]
+    assert "nothing to requeue" in command(site, "requeue --label b=1 --total-cost 9 --yes").stdout
+
+
+def test_the_total_cost_is_set_although_a_worker_starts_its_run_at_once(site, monkeypatch):
+    site.start_worker(settings={"worker": {"profiles": (AGENT, "noop")}})
+    send, refused = httpx.Client.send, []
+
+    def refuse_first_close(client, request, **options):
+        if request.method != "DELETE" or refused:
+            return send(client, request, **options)
+        refused.append(request)
+        return httpx.Response(409, json={"code": "session_busy", "detail": "it has an active run"}, request=request)
+
+    monkeypatch.setattr(httpx.Client, "send", refuse_first_close)
+    [run] = submit_batch(site, ["Work"], "--env ANTHROPIC_API_KEY=dummy --total-cost 1")
+    holder = site.client.run(site.client.run(run)["parent_run_id"])
+    assert (len(refused), site.client.session(holder["session_id"])["state"]) == (1, "closed")
+    assert site.result(run)["status"] == "completed"
+
+
+def test_a_wait_names_each_failure_and_a_restart_names_the_dependents_that_it_leaves(site):
+    site.agent.will(failure("agent_exited"))
+    lines, options = [{"name": "a", "input": "A"}, {"after": "a", "input": "B"}], "--idempotency-key night"
+    first, second = submit_batch(site, lines, options)
+    finish(site)
+    waited = command(site, f"run batch - --agent {AGENT} --label b=1 {options} --wait", lines, status=1)
+    assert "line 1: status is failed (agent_exited)" in waited.stderr
+    assert "never started" in command(site, f"requeue {second} --start original", status=4).stderr
+    assert f"oah requeue {first}" in command(site, "requeue --label b=1 --start original --yes").stderr
+
+
+def test_an_interrupted_wait_reports_no_outdated_status(site, monkeypatch):
+    send = httpx.Client.send
+
+    def interrupt_waits(client, request, **options):
+        if "wait_seconds" in request.url.params:
+            raise KeyboardInterrupt
+        return send(client, request, **options)
+
+    monkeypatch.setattr(httpx.Client, "send", interrupt_waits)
+    result = CliRunner().invoke(oah, ["run", "batch", "-", "--agent", AGENT, "--wait"], '"Work"', site.command_env)
+    assert result.stdout.split() == [each["id"] for each in site.client.runs()]
+    assert "queued" not in result.stderr
+
+
+def test_an_empty_export_warns(site, tmp_path):
+    assert "no run matches" in command(site, f"run export {tmp_path / 'out'} --label b=typo").stderr
 
 
 @pytest.mark.parametrize(
@@ -247,7 +296,8 @@ def test_the_total_cost_stops_a_batch_until_one_command_raises_it(site):
         ([{"name": "a", "input": "A"}, {"input": "B", "after": "[a]"}], "line 2: no earlier line has the name '[a]'"),
         ([{"name": "a", "input": "A"}] * 2, "line 2: line 1 already has the name 'a'"),
         ([{"name": "a", "input": "A"}, {"input": "B", "after": [{}]}], "line 2: expected the name of a line"),
-        ([{"name": "code", "input": "A"}, {"input": "B", "session": "cod"}], "cod"),
+        ([{"name": "code", "input": "A"}, {"input": "B", "session": "cod"}], "line 2: 'cod' is neither"),
+        ([{"input": "A", "repository": {"fix_turns": 0}}], "--fix-turns"),
     ],
 )
 def test_a_wrong_name_submits_nothing(site, lines, error):

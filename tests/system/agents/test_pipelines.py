@@ -118,6 +118,7 @@ def test_an_evaluation_of_two_agents_takes_three_commands(stack, team, tmp_path)
         ("quantity", "failed"),
     }
     assert [each["omitted"] for each in records] == [{}] * 4
+    assert [each["status"] for each in stack.fleet.client.runs(agent="noop", limit=2)] == ["completed"] * 2
     team.command(commands[3])
     assert team.command(f"{commands[4]} --yes").count("in place of") == 2
 

@@ -9,7 +9,7 @@ import click
 from oah.cli.display.confirmation import confirm
 from oah.cli.display.output import emit_json, format_cell
 from oah.cli.display.run_summary import is_restarted
-from oah.cli.errors import Exit, get_error_code, print_error
+from oah.cli.errors import Exit, get_error_code, print_error, print_warning
 from oah.cli.parsing.run_filters import reject_empty_filters
 from oah.errors import Conflict, InvalidRequest, RequestError
 lazy from oah.client import Client
@@ -58,6 +58,11 @@ def restart_all(
         items.append({**new, "replaces": run["id"]})
         if not as_json:
             click.echo(f"{new['id']} {new['status']} in place of {run['id']}")
+        if client.runs(after=run["id"], limit=1):
+            print_warning(
+                f"the dependents of {run['id']} do not follow the new run; "
+                f"to resume them, run `oah requeue {run['id']}` and then requeue them"
+            )
     if as_json:
         emit_json({"total": len(items), "items": items})
     elif not runs:

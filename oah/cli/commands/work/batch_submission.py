@@ -10,7 +10,7 @@ from typing import Any, cast
 from oah.cli.display.waiting import progress_bar
 from oah.cli.parsing.arguments import omit_unset
 from oah.cli.parsing.batch_file import Entry
-from oah.errors import InvalidRequest, OahError, PayloadTooLarge, RequestError
+from oah.errors import InvalidRequest, NotFound, OahError, PayloadTooLarge, RequestError
 lazy from oah.client import Client, SubmitItem
 
 _CHUNK_RUNS = 200
@@ -26,10 +26,10 @@ class BatchSubmission:
         self._disposable: set[str] = set()
         self._full_ids: dict[str, str] = {}
         names: set[str] = set()
-        for _, request in entries:  # A batch request needs full IDs, and the file may have short ones.
+        for line, request in entries:  # A batch request needs full IDs, and the file may have short ones.
             session = request["session_id"]
             if _is_short_id(session) and session not in names and session not in self._full_ids:
-                self._full_ids[session] = client.session(session.strip())["id"]
+                self._full_ids[session] = _find_session(client, session, line)
             names.add(request.get("name", ""))
 
     def submit(self) -> Iterator[dict[str, Any]]:
@@ -83,6 +83,14 @@ class BatchSubmission:
         if "id" not in self._named[name]:
             raise InvalidRequest(f"it needs the line {name!r}, which was refused")
         return str(self._named[name][field])
+
+
+def _find_session(client: Client, short_id: str, line: int) -> str:
+    try:
+        return client.session(short_id.strip())["id"]
+    except NotFound as error:
+        message = f"line {line}: {short_id[:80]!r} is neither a session nor an earlier line's name"
+        raise NotFound(message, hint=error.hint) from None
 
 
 def _split_into_chunks(entries: Sequence[Entry]) -> Iterator[list[Entry]]:

@@ -41,6 +41,8 @@ def export(connection: Connection, /, directory: Path, *, as_json: bool, **filte
     reject_empty_filters(filters)
     client = connection.client
     runs = client.runs(**omit_unset(**filters), whole=True)  # That saves a request for each short input and output.
+    if not runs:
+        print_warning("no run matches the filters")
     is_limited = False
     try:
         with progress_bar("exporting") as advance, ThreadPoolExecutor(_DOWNLOADS) as pool:

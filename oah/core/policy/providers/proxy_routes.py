@@ -17,6 +17,8 @@ PROXY_HOST_VARIABLE = "OAH_PROXY_HOST"
 PROXY_URL_VARIABLE = "OAH_PROXY_URL"
 _PROXY_VARIABLES = frozenset({"HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"})
 _NEVER_AN_ORIGIN = (egress.AddressRange.LINK_LOCAL, egress.AddressRange.UNSPECIFIED, egress.AddressRange.MULTICAST)
+LIMIT_HOLDER = "noop"
+"""The agent that sends no request, so that its run can hold a limit for its children without a provider."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +70,7 @@ def explain_unmetered(agent: str, provider: Provider, *, expects_key: bool = Fal
 
     `expects_key` means that the user's `oah exec` may bring a key that the session does not name.
     """
-    if agent == "noop":  # It sends no request. Its run can hold a limit for its children.
+    if agent == LIMIT_HOLDER:
         return None
     names = " or ".join(provider.kind.keys)
     if provider.keys or (names and expects_key):
