@@ -22,6 +22,20 @@ from tests.support.checks.query_plans import nodes
 FIRST_INDEX_COLUMNS = """
 SELECT indexrelid::regclass::text, attname FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = indkey[0]
 """
+POLLS = ("oah.adapters.sql.monitoring.activity._FIND_WORK", "oah.adapters.sql.recovery.recover._NEWEST_EPOCH")
+"""These have no key to probe, and stop at the first row of each index. `is_first_row_near` has their rule."""
+UNFILTERED = ("change_firings", "dispatch_epochs")
+PARTIAL_INDEXES = {
+    index.name
+    for table in runs.metadata.tables.values()
+    for index in table.indexes
+    if index.dialect_options["postgresql"]["where"] is not None and index.dialect_options["sqlite"]["where"] is not None
+}
+
+
+def is_first_row_near(table, index, *, has_range):
+    """Return whether a poll reads no finished history before its first row."""
+    return table in UNFILTERED or index in PARTIAL_INDEXES or has_range
 
 
 def compile_all(dialect):
@@ -63,7 +77,12 @@ def test_plans_made_on_empty_postgres_tables_probe_an_index(postgres_fresh_url):
             for node in nodes(found["Plan"]):
                 if "Relation Name" in node and node["Node Type"] != "ModifyTable":
                     column = first_columns.get(node.get("Index Name"))
-                    if f"({column} = " not in node.get("Index Cond", ""):
+                    condition = node.get("Index Cond", "")
+                    has_range = f"({column} " in condition
+                    if name in POLLS:
+                        if not is_first_row_near(node["Relation Name"], node.get("Index Name"), has_range=has_range):
+                            scans[name, node["Relation Name"]] = node
+                    elif f"({column} = " not in condition:
                         scans[name] = node
     assert scans == {}
 
@@ -74,8 +93,11 @@ def test_sqlite_scans_no_table(sqlite_url):
         for name, compiled in compile_all(sqlite.DIALECT).items():
             parameters = dict.fromkeys(re.findall(r":(\w+)", compiled.text))
             plan = [row[3] for row in connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {compiled.text}", parameters)]
-            if any(re.match(r"SCAN (?!json_each|CONSTANT)", step) for step in plan):
-                scans[name] = plan
+            found = [step.split() for step in plan if re.match(r"SCAN (?!json_each|CONSTANT)", step)]
+            if name in POLLS:
+                found = [words for words in found if not is_first_row_near(words[1], words[-1], has_range=False)]
+            if found:
+                scans[name] = found
     assert scans == {}
 
 

@@ -22,7 +22,8 @@ def run_in_terminal(command, arguments, no_color, **options):
 
 
 def test_command_obeys_no_color(no_color, is_coloured):
-    api = httpx.MockTransport(lambda _: httpx.Response(200, json={"id": "run_1", "status": "completed"}))
+    run, page = {"id": "run_1", "status": "completed"}, {"items": [], "next_cursor": None}
+    api = httpx.MockTransport(lambda request: httpx.Response(200, json=page if request.url.path == "/v1/runs" else run))
     connection = Connection(open_client=lambda url, key: Client(url, key, transport=api))
     output = run_in_terminal(oah, ["--url", "http://127.0.0.1:1", "run", "show", "run_1"], no_color, obj=connection)
     assert "completed" in output
