@@ -38,7 +38,7 @@ def pack_uploads(uploads: Iterable[Upload]) -> bytes:
     return b"".join((*parts, END_MARKER))
 
 
-def unpack_uploads(data: bytes) -> list[Upload]:
+def unpack_uploads(data: bytes, *, within: str = "") -> list[Upload]:
     """Parse a whole archive of files to write. Only a directory without members is an upload. Raises InvalidRequest."""
     archive = io.BytesIO(data)
     found = [_to_upload(each) for each in read_members(archive)]
@@ -51,6 +51,10 @@ def unpack_uploads(data: bytes) -> list[Upload]:
     uploads = [each for each in found if not (each.is_directory and each.target in parents)]
     if len(uploads) > MAX_UPLOADS:
         raise InvalidRequest(f"an archive may have up to {MAX_UPLOADS} files and empty directories")
+    prefix = f"{root}/" if (root := normalize_path(within, allow_root=True)) else ""
+    if outside := next((each.target for each in uploads if not f"{each.target}/".startswith(prefix)), None):
+        hint = "a member's name is relative to the session's directory, as in a download"
+        raise InvalidRequest(f"the archive's member {outside[:100]!r} is outside {root[:100]!r}", hint=hint)
     return uploads
 
 

@@ -157,6 +157,7 @@ def describe_profiles(profiles: Mapping[str, Profile]) -> admission.AdmissionRul
         agent_options={name: profile.supported_options for name, profile in profiles.items()},
         providers=collect_provider_rules(profiles),
         default_permissions=levels,
+        steered_agents=frozenset(name for name, profile in profiles.items() if profile.steer),
     )
 
 

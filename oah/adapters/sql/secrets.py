@@ -19,6 +19,7 @@ from oah.adapters.sql.schema.maintenance import webhooks
 from oah.adapters.sql.schema.runs import workspaces
 from oah.core.model.access.secret_use import SecretUse, SecretUser
 from oah.core.model.ids import WorkspaceId
+from oah.core.parsing.masking import looks_like_token
 from oah.errors import Conflict, NotFound
 from oah.ports.store.access.secrets import EncryptedSecret, SecretSummary
 
@@ -66,7 +67,7 @@ class SecretRepository(Repository):
         with self._database.write() as connection:
             stored = _lock_secret(connection, workspace_id, name)
             if stored is None:
-                raise NotFound(f"secret {name} not found")
+                raise NotFound("the secret was not found" if looks_like_token(name) else f"secret {name} not found")
             if uses := _list_uses(connection, workspace_id, [name]):
                 message = f"secret {name} is used by {', '.join(map(str, uses))}"
                 raise Conflict(message, code="secret_in_use", hint="give each another secret, or set a new value")

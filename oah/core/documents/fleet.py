@@ -13,6 +13,7 @@ class Agent(TypedDict):
     options: Annotated[list[str], "The portable options that it supports, if the API has its profile."]
     recommended: Annotated[bool, "Whether it is the best profile for its program."]
     has_model: NotRequired[Annotated[bool | None, "Whether a model reads its input; null without the profile."]]
+    steers: NotRequired[Annotated[bool | None, "Whether it accepts text during a turn; null without the profile."]]
 
 
 class Cordon(TypedDict):

@@ -15,7 +15,9 @@ def read_recording(attempts: Sequence[Attempt], number: int | None, blobs: Blobs
     keys = (each.recording_blob or recording_key(each.run_id, each.attempt) for each in ended)
     key = next((key for key in keys if blobs.size(key) is not None), None)
     if key is None:
-        raise NotFound("no recording is available for this run or attempt", code="no_recording")
+        is_active = any(each.ended_at is None and number in (None, each.attempt) for each in attempts)
+        hint = "the attempt's recording is available once it has ended, or has been recovered" if is_active else None
+        raise NotFound("no recording is available for this run or attempt", code="no_recording", hint=hint)
     return _drop_unfinished_line(blobs.chunks(key))
 
 

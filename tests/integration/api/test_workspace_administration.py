@@ -35,6 +35,8 @@ def test_secret_is_encrypted_replaced_deleted_and_audited(apis):
     assert read(apis) is None
     with pytest.raises(NotFound):
         manager.delete_secret("TOKEN")
+    with pytest.raises(NotFound, match="the secret was not found"):
+        manager.delete_secret("0123456789abcdef" * 2)
     assert [each["action"] for each in manager.audit(subject="TOKEN")] == ["secret.deleted", "secret.set", "secret.set"]
 
 

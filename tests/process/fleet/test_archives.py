@@ -132,6 +132,17 @@ def test_death_of_the_worker_fails_the_transfer_although_a_snapshot_exists(start
     assert json.loads(later_page)["code"] in ("worker_unreachable", "files_unavailable")
 
 
+@pytest.mark.parametrize(("name", "status"), [("out/a", None), ("a", 400), ("outside/a", 400)])
+def test_upload_stays_within_its_path(fleet, tmp_path, name, status):
+    session = fleet.client.create_session("shell")["id"]
+    (tmp_path / name).parent.mkdir(exist_ok=True)
+    (tmp_path / name).write_text("new")
+    archive = subprocess.check_output(["tar", "-C", tmp_path, "-cf", "-", "."])
+    response = json.loads(subprocess.check_output(curl(fleet, session, "--upload-file", "-"), input=archive))
+    stored = [each["name"] for each in response.get("items", ())]
+    assert (response.get("status"), stored) == (status, [] if status else [name])
+
+
 def read_memory(pid, name):
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return 1024 * next(int(line.split()[1]) for line in lines if line.startswith(name))

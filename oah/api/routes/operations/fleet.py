@@ -249,6 +249,7 @@ def list_agents(state: ApiStateDep, caller: Caller, pool: Filter = None) -> Resp
             "options": sorted(rules.agent_options.get(name, ())),
             "recommended": name in recommended,
             "has_model": rules.has_model(name),
+            "steers": name in rules.steered_agents if name in rules.agent_options else None,
         }
         for name, count in known.items()
     )

@@ -50,6 +50,8 @@ class AdmissionRules:
     """For each known profile that uses a model, how its program reaches the model provider."""
     default_permissions: Mapping[str, Permissions] = frozendict()
     """For each known profile that has permission levels, the effective level of a session that sets none."""
+    steered_agents: frozenset[str] = frozenset()
+    """The known profiles that accept text during a turn."""
     check_schema: Callable[[Mapping[str, Any], WorkspaceId], None] = lambda schema, workspace_id: None
     """Compiles a workspace's JSON Schema within limits, and raises if that fails. By default, only the worker does."""
 

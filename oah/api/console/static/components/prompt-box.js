@@ -86,7 +86,9 @@ export function PromptBox(/** @type {Props} */ { session }) {
   const { files, setFiles, add, settled, error: unreadable } = useAttachments(id);
   const { controls, saved } = useSessionControls(session);
   const picker = useRef();
-  const takesFiles = supports(useAgent(session.agent), "attachments");
+  const agent = useAgent(session.agent);
+  const takesFiles = supports(agent, "attachments");
+  const steers = agent?.steers !== false && session.activity !== "waiting";
   const command = findCommand(input);
   const send = useAction(async (on_busy) => {
     if (!(await saved())) throw new Error("The prompt was not sent, because its settings were refused.");
@@ -147,7 +149,7 @@ export function PromptBox(/** @type {Props} */ { session }) {
       <div class="row">
         ${active && html`<${ActionButton} label="Stop" action=${() => post(`runs/${active}/cancel`)} />`}
         <button class="primary" value="enqueue" disabled=${send.busy}>${closed ? "Reopen and send" : active ? "Queue" : "Send"}</button>
-        ${active && html`<${SendMenu} disabled=${send.busy} steers=${session.activity !== "waiting"} />`}
+        ${active && html`<${SendMenu} disabled=${send.busy} steers=${steers} />`}
       </div>
     </div>
   </form>`;

@@ -49,11 +49,15 @@ const TURNS_PER_PAGE = 20;
 
 const isWritable = (session) => can("run") && session.state === "open";
 
+/** The secret of an SSH address is a key, which the forge's API does not accept. */
+const hasForgeToken = ({ url, secret, api_secret }) => Boolean(api_secret || (secret && /^https?:/i.test(url)));
+
 /** The buttons push only `diff`, the whole change that the page shows. Without one, they are absent. */
 function Publishing(/** @type {Props} */ { session, diff, writable }) {
   const { id, checkout } = session;
   const publish = useAction((pull_request) => postOnce(`sessions/${id}/publish`, { pull_request, require_diff: diff.id }));
   const link = checkout.pull_request_url;
+  const blocked = hasForgeToken(repositoryOf(session)) ? undefined : "The repository has no token for pull requests.";
   return html`<div class="row spread">
     <div class="row">
       ${repositoryOf(session).check && html`<${Badge} state="check_${checkout.check}" />`}
@@ -64,7 +68,7 @@ function Publishing(/** @type {Props} */ { session, diff, writable }) {
       diff?.id &&
       html`<div class="row">
       ${!link && html`<button disabled=${publish.busy} onClick=${() => publish.run(false)}>Push branch</button>`}
-      <button class="primary" disabled=${publish.busy} onClick=${() => publish.run(true)}>
+      <button class="primary" disabled=${publish.busy || Boolean(blocked)} title=${blocked} onClick=${() => publish.run(true)}>
         ${link ? "Update pull request" : "Open pull request"}
       </button>
     </div>`
