@@ -330,7 +330,9 @@ class StoreMachine(RuleBasedStateMachine):
         run = self.by_id[run_id]
         session = self.model[run.session]
         if run.status is RunStatus.QUEUED and run.deferred:
-            run.deferred, run.place = False, session.next_place()
+            run.deferred = False
+            if run.place != session.places:  # A run that is already last keeps its place.
+                run.place = session.next_place()
         (found,) = self.store_driver.store.queues.promote([RunId(run_id)], [], EPOCH)
         assert found.ready_class == session.waiting
 

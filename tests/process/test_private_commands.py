@@ -45,6 +45,7 @@ ARGUMENTS = {
     "repo set": "sample --check true",
     "requeue": "{run_id} sample",
     "run cancel": "{run_id}",
+    "run export": "../export",
     "run input": "{run_id}",
     "run submit": "{session_id} true",
     "schedule create": "sample @yearly true --agent shell",

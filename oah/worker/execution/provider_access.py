@@ -113,9 +113,9 @@ class ProviderAccess:
         session = started.session
         bound = variables.bound
         rules = self._profile(session.lane.profile).provider
-        if rules is None and not bound and not _has_own_limit(started):
+        needs_limits = rules is not None or (_has_own_limit(started) and session.lane.profile != LIMIT_HOLDER)
+        if not (needs_limits or bound):
             return ProxiedEnvironment(variables.env, variables.mask)
-        needs_limits = rules is not None or _has_own_limit(started)
         rules = rules or ProviderRules()
         provider = resolve_provider(rules, {**session.env, **variables.env})
         # An agent without a model uses no tokens, so its ancestors' limits and the workspace's budget do not apply.
@@ -263,4 +263,4 @@ class ProviderAccess:
 
 def _has_own_limit(started: StartedRun) -> bool:
     options = started.run.options
-    return started.session.lane.profile != LIMIT_HOLDER and ("max_tokens" in options or "max_cost_usd" in options)
+    return "max_tokens" in options or "max_cost_usd" in options

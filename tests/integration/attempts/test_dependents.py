@@ -226,8 +226,7 @@ def test_a_filter_restarts_each_failure_once_also_in_a_closed_session(site):
 
 def test_the_total_cost_stops_a_batch_until_one_command_raises_it(site):
     site.start_worker(settings={"worker": {"profiles": (AGENT, "noop")}})
-    paid = reply(usage=Usage(input_tokens=10, output_tokens=5, cost_usd=0.6))
-    site.agent.default = lambda turn: paid if turn.request.input.startswith("Work") else reply()  # It also plays noop.
+    site.agent.default = reply(usage=Usage(input_tokens=10, output_tokens=5, cost_usd=0.6))
     chain = [{"name": each, "input": "Work", **({"after": each - 1} if each else {})} for each in range(4)]
     options = "--env ANTHROPIC_API_KEY=dummy --total-cost 1 --idempotency-key night"
     runs = submit_batch(site, chain, options)

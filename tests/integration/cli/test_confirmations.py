@@ -135,6 +135,7 @@ ELSEWHERE = {
     "work/named_changes.py:start": "It sends the names of the repositories that it has shown.",
     "work/named_changes.py:close": "It sends the names of the repositories that it has shown.",
     "work/sessions.py:_resume_without_files": "It resumes the sessions that it has listed, one by one.",
+    "failures/batch_requeue.py:agree": "It requeues the runs that it has listed, by their IDs.",
     "work/run_undo.py:undo": "It reverts the patch that it has listed.",
     "admin/apply.py:apply": "It deletes the repositories that it has named, one by one.",
     "admin/blobs.py:_confirm_deletion": "It deletes the prefixes that it has surveyed.",

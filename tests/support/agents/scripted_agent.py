@@ -9,6 +9,7 @@ from pathlib import Path
 
 import httpx
 
+from oah.adapters.inprocess import noop
 from oah.core.model.messaging.delivery import InjectionOutcome
 from oah.core.model.runs.question import Choice, DialogKind, Question
 from oah.core.model.runs.result_source import ResultSource
@@ -134,6 +135,8 @@ class Script:
         return [turn.text for turn in self.turns]
 
     def open(self, spec):
+        if spec.profile == noop.PROFILE:
+            return noop.NoopAgent(spec.agent_id)
         opening = self.openings.popleft() if self.openings else None
         if isinstance(opening, Exception):
             raise opening
