@@ -50,7 +50,7 @@ const TURNS_PER_PAGE = 20;
 const isWritable = (session) => can("run") && session.state === "open";
 
 /** The secret of an SSH address is a key, which the forge's API does not accept. */
-const hasForgeToken = ({ url, secret, api_secret }) => Boolean(api_secret || (secret && /^https?:/i.test(url)));
+const hasForgeToken = ({ url = "", secret = "", api_secret = "" }) => Boolean(api_secret || (secret && /^https?:/i.test(url)));
 
 /** The buttons push only `diff`, the whole change that the page shows. Without one, they are absent. */
 function Publishing(/** @type {Props} */ { session, diff, writable }) {
