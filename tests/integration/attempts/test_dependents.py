@@ -1,8 +1,11 @@
 """Dependent runs and batches, from the commands to the files that an agent gets."""
 
+import itertools
 import json
 import shlex
+from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import httpx
 import pytest
@@ -12,6 +15,7 @@ from oah.cli.main import oah
 from oah.core.model.providers.usage import Usage
 from oah.errors import InvalidRequest, NotFound
 from oah.services.dispatch.placement import SessionPlacement
+from oah.services.runs import dependents
 from oah.services.runs.dependents import SettleDependents
 from oah.worker.execution import predecessor_results
 from tests.support import eventually
@@ -282,6 +286,17 @@ def test_an_interrupted_wait_reports_no_outdated_status(site, monkeypatch):
     result = CliRunner().invoke(oah, ["run", "batch", "-", "--agent", AGENT, "--wait"], '"Work"', site.command_env)
     assert result.stdout.split() == [each["id"] for each in site.client.runs()]
     assert "queued" not in result.stderr
+
+
+def test_a_recent_ending_is_found_between_two_slow_searches(site, monkeypatch):
+    monkeypatch.setattr(dependents, "_RECENT", timedelta(hours=1))
+    clock = SimpleNamespace(monotonic=itertools.count().__next__)  # Each search takes a second.
+    settle = SettleDependents(site.store, SessionPlacement(site.store, site.resources.broker), clock)
+    first, second = submit_batch(site, [{"name": "a", "input": "A"}, {"after": "a", "input": "B"}])
+    settle(EPOCH)
+    site.client.cancel(first)
+    assert settle(EPOCH) < timedelta(seconds=1)
+    assert site.client.run(second)["error"]["code"] == "predecessor_failed"
 
 
 def test_an_empty_export_warns(site, tmp_path):

@@ -15,7 +15,7 @@ from oah.adapters.sql.db.transaction import Repository, Transaction
 from oah.adapters.sql.runs import transitions
 from oah.adapters.sql.runs.list_filters import follows_any
 from oah.adapters.sql.runs.runs import cancel_locked_runs, load_runs
-from oah.adapters.sql.schema.runs import HAS_START_TIMEOUT, NEVER, run_dependencies, runs, shared_results
+from oah.adapters.sql.schema.runs import ENDED, HAS_START_TIMEOUT, NEVER, run_dependencies, runs, shared_results
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
 from oah.core.model.runs.run import Run, RunStatus, StopReason
 from oah.core.options import REQUIRE_AFTER, RunOptions
@@ -51,6 +51,15 @@ class DependentRepository(Repository):
         with self._database.read() as connection:
             self._database.prefer_index_scans(connection)
             return connection.scalar(select(runs.c.id).where(*IS_WAITING).limit(1)) is not None
+
+    def list_ended_predecessors(self, within: timedelta) -> list[RunId]:
+        since = select(now_plus_us(-(within // MICROSECOND))).scalar_subquery()
+        # As a scalar subquery, this cannot become a join that starts from all dependencies.
+        follower = select(_edge.run_id).where(_edge.predecessor_id == runs.c.id).limit(1).scalar_subquery()
+        query = select(runs.c.id).where(text(ENDED), runs.c.ended_at >= since, follower.is_not(None))
+        with self._database.read() as connection:
+            self._database.prefer_index_scans(connection)
+            return list(connection.scalars(query))
 
     def list_decided_dependents(self, of: Collection[RunId] | None = None) -> dict[RunId, SessionId]:
         with self._database.read() as connection:

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Protocol
 
 from oah.core.model.ids import RunId, SessionId, WorkspaceId
@@ -21,6 +22,10 @@ class DependentStore(Protocol):
     """Release and cancel dependents, and read their predecessors."""
 
     def has_waiting_dependents(self) -> bool: ...
+
+    def list_ended_predecessors(self, within: timedelta) -> list[RunId]:
+        """Return the runs that have ended within this time and have dependents."""
+        ...
 
     def list_decided_dependents(self, of: Collection[RunId] | None = None) -> dict[RunId, SessionId]:
         """Return the waiting dependents that may start or never can, oldest first. `of` names their predecessors."""

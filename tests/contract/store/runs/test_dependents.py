@@ -224,3 +224,15 @@ def test_an_erasure_names_the_sessions_with_copies_also_after_retention(store_dr
     store.erasures.begin_erasure("era_1", plan, by="me")
     assert store.erasures.get_erasure("era_1", None).plan.kept_dependents == ("of-b",)
     assert store.erasures.plan_erasure(DEFAULT_WORKSPACE, ["s1", "of-b"]).kept_dependents == ()
+
+
+def test_only_recently_ended_runs_with_dependents_are_listed(store_driver):
+    for run_id in ("old", "recent", "alone", "unfinished"):
+        store_driver.submit(store_driver.session(f"of-{run_id}"), run_id)
+    add_dependent(store_driver, after=("old", "recent", "unfinished"))
+    for run_id in ("old", "recent", "alone"):
+        store_driver.store.runs.cancel(run_id, None, by="me")
+    far_future = "(SELECT start_by FROM runs WHERE id = 'b')"
+    store_driver.behind.query(f"UPDATE runs SET ended_at = {far_future} WHERE id IN ('recent', 'alone')")
+    assert store_driver.store.dependents.list_ended_predecessors(-timedelta(hours=1)) == ["recent"]
+    assert sorted(store_driver.store.dependents.list_ended_predecessors(timedelta(hours=1))) == ["old", "recent"]
