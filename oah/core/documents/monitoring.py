@@ -227,5 +227,5 @@ class RecoveryOverview(TypedDict):
     oldest_quarantined_at: Annotated[Timestamp | None, "Time of the oldest quarantine."]
     newest_quarantined_at: Annotated[Timestamp | None, "Time of the latest quarantine."]
     newest_recovered_at: Annotated[Timestamp | None, "Time of the latest recovery."]
-    reasons: Annotated[list[ReasonCount], "The ten most common reasons, without manual requeues."]
+    reasons: Annotated[list[ReasonCount], "The ten most common reasons."]
     stale_owner_count: Annotated[int, "Sessions whose worker is unresponsive."]

@@ -137,8 +137,7 @@ class StatsRepository(Repository):
         for state, why, count, *_ in groups:
             if known := decode_or(RecoveryState, state, None):
                 counts[known] += count
-            if why != "manual_requeue":  # An operator's action is no cause of a failure.
-                reasons[why or "unknown"] += count
+            reasons[why or "unknown"] += count
         quarantined = [row for row in groups if row[0] == RecoveryState.QUARANTINED.value]
         latest = max((row[5] for row in groups if row[5]), default=None)
         return RecoveryStats(
