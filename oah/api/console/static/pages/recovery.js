@@ -27,7 +27,9 @@ import { html } from "../lib/preact.js";
 
 const QUARANTINED = { recovery_state: "quarantined" };
 
-function Summary(/** @type {Doc<"RecoveryOverview">} */ { counts, reasons, ...times }) {
+function Summary(/** @type {Doc<"RecoveryOverview">} */ { counts, reasons: all, ...times }) {
+  // An operator's action is no cause of a failure.
+  const reasons = all.filter(({ reason }) => reason !== "manual_requeue");
   const stat = (state, note) =>
     html`<${Stat} label=${words(state)} value=${number(counts[state] ?? 0)} note=${note}
       to="#/runs?recovery_state=${state}" />`;
