@@ -15,6 +15,7 @@ MESSAGES = "messages"
 FOR_HEADER = "OAH-For"
 """The request header in which an API key names the person for whom it acts."""
 _RUN_PREFIX = "run:"
+_SCHEDULE_PREFIX = "schedule:"
 _NAME = re.compile(r"[A-Za-z0-9._@+'|:/\\=#~-]{1,254}")
 _KINDS = ("key:", "person:", "run:", "schedule:", "watch:")
 """The starts of actors. A name has none of them, so that a filter is never ambiguous."""
@@ -57,6 +58,16 @@ def split_key_actor(actor: str) -> tuple[str, str | None]:
 def is_person(actor: str) -> bool:
     """Return whether an actor is somebody who has signed in, a forge's user, or a person whom a key has named."""
     return actor.startswith(of_person("")) or (actor.startswith(("key:", "watch:")) and actor.count(":") > 1)
+
+
+def of_schedule(name: str) -> str:
+    """Return the actor of the runs that a schedule submits by itself."""
+    return _SCHEDULE_PREFIX + name
+
+
+def is_schedule(actor: str | None) -> bool:
+    """Return whether an actor is a schedule."""
+    return actor is not None and actor.startswith(_SCHEDULE_PREFIX)
 
 
 def of_run(run_id: RunId) -> str:

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
+from oah.core.model.access.actor import of_schedule
 from oah.core.model.access.secret_use import SecretUser
 from oah.core.policy.webhooks.proofs import is_signed
 from oah.errors import Conflict, LimitReached, NotFound, PayloadTooLarge, RequestError, Unauthorized, Unavailable
@@ -67,7 +68,7 @@ class DeliveryReceiver:
         delivery = read_delivery(schedule.name, webhook.key_from, body)
         due: DueRun | RequestError
         try:
-            by = f"schedule:{schedule.name}"
+            by = of_schedule(schedule.name)
             due = self.service.prepare_delivery(schedule.template, schedule.workspace_id, schedule.id, delivery, by=by)
         except RequestError as error:
             due = error

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from itertools import count
 
+from oah.core.model.access.actor import of_schedule
 from oah.errors import Conflict, InvalidRequest, RequestError
 from oah.features.schedules.model import Firing, FiringOutcome, Schedule, build_refused_firing
 from oah.features.schedules.rules.firing import FiringPlan, ScheduleRules, ScheduleView, plan_firing
@@ -87,7 +88,7 @@ class CronScheduler:
         latest = max(latest, schedule.next_at)
         view = ScheduleView(schedule.next_at, latest, since, schedule.overlap, bool(found.unfinished), found.stopped_at)
         decision = plan_firing(view, self.rules)
-        by = f"schedule:{schedule.name}"
+        by = of_schedule(schedule.name)
         if decision.cancel and not self._cancel(found, by=by):
             return  # The schedule is due again once its runs have stopped.
         firings, due = self._summarize_missed(schedule, decision, view), None
