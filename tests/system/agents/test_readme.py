@@ -89,13 +89,14 @@ def run_oah_up(laptop, directory):
 
 
 def test_blocks_work_when_typed(laptop, model):
-    make, start, program, application, prompts, shell = read_blocks("README.md")
+    prompt, install, shell, make, start, program, application = read_blocks("README.md")
     processes = read_blocks("docs/how-to/deploy.md")[0]
     delegation = read_blocks("docs/how-to/delegate.md")[0]
     type_block(laptop, make.replace("make ", "make --dry-run "))  # CI runs both targets itself.
-    *install, last = start.splitlines()
+    type_block(laptop, install)
+    *prepare, last = start.splitlines()
     assert last == "oah up"
-    trial = Path(type_block(laptop, "\n".join([*install, "pwd"])).splitlines()[-1])
+    trial = Path(type_block(laptop, "\n".join([*prepare, "pwd"])).splitlines()[-1])
     assert type_block(laptop, processes, prefix=OWN_NETWORK) == "hello\n"
     eventually(lambda: "/bin/oah-" not in str(laptop.processes()), within=120, every=0.5)
 
@@ -108,6 +109,8 @@ def test_blocks_work_when_typed(laptop, model):
     laptop.env |= {"HTTPS_PROXY": model.url, "NO_PROXY": "127.0.0.1"}  # Keeps the programs' requests on this machine.
     project = laptop.home / "project"
     subprocess.run(["git", "init", "-q", project], check=True)
+    follow_up = re.search(r"`(oah exec -c .*?)`", (ROOT / "README.md").read_text())[1]
+    prompts = f"export ANTHROPIC_API_KEY=dummy-key\n{prompt}\n{follow_up}"
     assert "turns=2 heard=Now add a test" in type_block(laptop, prompts, cwd=project)
     assert type_block(laptop, shell, cwd=project) == "hello\n"
     laptop.env |= {"ANTHROPIC_API_KEY": "dummy-key", "OPENAI_API_KEY": "dummy-key"}
