@@ -22,7 +22,7 @@ class Job(JobSummary):
 
     workspace_id: Annotated[str | None, "Workspace that it is limited to."]
     arguments: Annotated[dict[str, Any], "The request; long ID lists are replaced by their `count`."]
-    done: Annotated[int, "Items processed."]
+    done: Annotated[int, "Items processed, including runs that were `skipped`."]
     failed: Annotated[int, "Items that could not be processed."]
     attempt: Annotated[int, "Number of starts."]
     result: Annotated[dict[str, Any] | None, "Summary of the finished job."]

@@ -125,7 +125,9 @@ def test_requeue_job_skips_a_run_that_has_run_again_since_its_selection(api):
         return is_done
 
     perform_job(api, job, handle_and_rerun)
-    assert api.client().job(job["id"])["outcomes"] == {"requeued": 1, "skipped": 2}
+    ended = api.client().job(job["id"])
+    assert (ended["outcomes"], ended["done"], ended["failed"]) == ({"requeued": 1, "skipped": 2}, 3, 0)
+    assert invoke(api, "job", "wait", job["id"], answer=None).exit_code == 1
     statuses = [api.client().run(each)["status"] for each in (completed, failed_again, unchanged)]
     assert statuses == ["completed", "failed", "queued"]
 

@@ -122,18 +122,18 @@ def follow_job(connection: Connection, job_id: str, *, timeout: float | None = N
 
 
 def report_job_result(ended: documents.JobDetail, *, as_json: bool) -> Exit:
-    """Print a job's result and return the exit code, which is 0 only if it completed without failed items."""
+    """Print a job's result and return the exit code, which is 0 only if every item has succeeded."""
+    outcomes = ended.get("outcomes") or {}
     if as_json:
         emit_json(ended)
     else:
-        outcomes = ended.get("outcomes") or {}
         summary = ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items()))
         click.echo(f"{ended['id']} {ended['state']}: {summary or str(ended['done']) + ' done'}")
     if ended["state"] != "completed":
         error = ended.get("error")
         print_error(f"job {ended['id']} {ended['state']}{f': {error}' if error else ''}")
         return Exit.FAILED
-    return Exit.FAILED if ended["failed"] else Exit.DONE
+    return Exit.FAILED if ended["failed"] or outcomes.get("skipped") else Exit.DONE
 
 
 @contextmanager
