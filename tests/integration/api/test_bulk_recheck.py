@@ -180,6 +180,25 @@ def test_dry_run_of_a_cancel_gives_the_results_of_the_cancel(api, only_if):
     assert results == ["skipped" if only_if else "signalled", "too_late", "removed"]
 
 
+def test_dry_run_of_the_cancel_command_gives_each_runs_result(api):
+    runs = submit_runs(api, 3)
+    api.start(runs[0]["session_id"])
+    api.work(runs[1]["session_id"])
+    ids = [run["id"] for run in runs]
+    preview = invoke(api, "run", "cancel", *ids, "run_absent", "--dry-run", answer=None)
+    assert [line.split()[2] for line in preview.stdout.splitlines()[1:]] == ["signalled", "too_late", "removed"]
+    assert (preview.exit_code, "run_absent" in preview.stderr) == (3, True)
+    matching = invoke(api, "run", "cancel", "--status", "queued", "--dry-run", "--json", answer=None)
+    assert [(each["status"], each["result"]) for each in json.loads(matching.stdout)["items"]] == [
+        ("queued", "removed")
+    ]
+
+    env = {"OAH_API_URL": api.url, "OAH_API_KEY": api.client().create_key("viewer", scopes=["read"])["secret"]}
+    read_only = CliRunner().invoke(oah, ["run", "cancel", ids[2], "--dry-run"], env=env)
+    assert (read_only.exit_code, ids[2] in read_only.stdout, "no results" in read_only.stderr) == (0, True, True)
+    assert [api.client().run(run)["cancel_requested_by"] for run in runs] == [None] * 3
+
+
 def test_dry_run_of_a_filter_gives_each_sampled_runs_outcome(api):
     client, (closed, kept) = api.client(), submit_runs(api, 2)
     client.cancel_many([closed, kept])
