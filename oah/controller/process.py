@@ -178,6 +178,7 @@ def _create_probe_server(context: ControllerContext, endpoint: ProbeConfig, lead
     return ProbeServer(
         host=endpoint.host,
         port=endpoint.port,
+        setting="OAH_CONTROLLER__PORT",
         reasons=reasons,
         metrics=endpoint.metrics,
         pages={"/decisions": decisions, "/controller": controller},

@@ -9,14 +9,14 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import cast
 
-from oah.errors import InvalidRequest, Unavailable
+from oah.errors import InvalidRequest
 from oah.gateway.config import GatewayConfig
 from oah.gateway.connection import WRITE_HIGH_WATER, Connection
 from oah.gateway.keepalive import Keepalive
 from oah.gateway.protocol import frames
 from oah.gateway.server_state import ServerState
 from oah.runtime.component import ThreadComponent
-from oah.runtime.listeners import bind_socket, format_address
+from oah.runtime.listeners import bind_server, format_address
 
 log = logging.getLogger(__name__)
 
@@ -33,14 +33,7 @@ def bind(rules: GatewayConfig) -> socket.socket:
     Raises:
         Unavailable: With code `address_taken`, if binding fails.
     """
-    try:
-        listener = bind_socket(rules.host, rules.port)
-    except OSError as error:
-        raise Unavailable(
-            f"cannot listen on {rules.host}:{rules.port}: {error.strerror or error}",
-            code="address_taken",
-            hint="a NATS server or another gateway may be using the port; set OAH_GATEWAY_PORT (0 selects a free one)",
-        ) from error
+    listener = bind_server(rules.host, rules.port, setting="OAH_GATEWAY_PORT or --port")
     listener.settimeout(0)
     return listener
 

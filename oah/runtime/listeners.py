@@ -2,6 +2,8 @@
 
 import socket
 
+from oah.errors import Unavailable
+
 
 def bind_socket(host: str, port: int) -> socket.socket:
     """Return a bound socket that is not yet listening. `::` accepts both families. Raises OSError, OverflowError."""
@@ -17,6 +19,21 @@ def bind_socket(host: str, port: int) -> socket.socket:
     except BaseException:
         bound.close()
         raise
+    return bound
+
+
+def bind_server(host: str, port: int, *, setting: str, backlog: int | None = None) -> socket.socket:
+    """Return a bound socket, which listens if it has a `backlog`. Raises Unavailable, naming the port's `setting`."""
+    try:
+        bound = bind_socket(host, port)
+        if backlog is not None:
+            bound.listen(backlog)
+    except (OSError, OverflowError) as error:
+        raise Unavailable(
+            f"cannot listen on {format_address(host, port)}: {error}",
+            code="address_taken",
+            hint=f"use an address of this machine, and set {setting} to an unused port; 0 selects a free one",
+        ) from error
     return bound
 
 

@@ -10,9 +10,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from urllib.parse import urlsplit
 
-from oah.errors import OahError, Unavailable
+from oah.errors import OahError
 from oah.runtime.component import ThreadComponent
-from oah.runtime.listeners import bind_socket
+from oah.runtime.listeners import bind_server
 
 log = logging.getLogger(__name__)
 
@@ -24,6 +24,8 @@ REQUEST_TIMEOUT = 5
 
 STOP_POLL_SECONDS = 0.25
 """Seconds between checks for a stop request."""
+
+_BACKLOG = 128
 
 
 class ProbeRoutes:
@@ -78,45 +80,34 @@ class ProbeRoutes:
 
 
 class ProbeServer(ThreadComponent):
-    """Serves `ProbeRoutes` in a process that has no other HTTP server."""
+    """Serves `ProbeRoutes` in a process that has no other HTTP server.
+
+    The constructor binds the port, so that a taken one stops the process before any thread starts. It raises
+    `Unavailable` with the name of the port's `setting`.
+    """
 
     def __init__(
         self,
         *,
         host: str,
         port: int,
+        setting: str,
         reasons: Callable[[], Sequence[str]],
         metrics: Exposition,
         pages: Mapping[str, Callable[[], Any]] | None = None,
     ) -> None:
         super().__init__("probe")
-        self._host = host
-        self._port = port
         self._routes = ProbeRoutes(reasons=reasons, metrics=metrics, pages=pages)
-        self._bound: tuple[str, int] | None = None
-
-    @property
-    def address(self) -> tuple[str, int] | None:
-        """The bound host and port, or None before startup. Port 0 is resolved to the assigned port."""
-        return self._bound
+        self._listener = bind_server(host, port, setting=setting, backlog=_BACKLOG)
+        self.address: tuple[str, int] = (host, self._listener.getsockname()[1])
 
     def run(self) -> None:
-        """Serve requests until stopped. Raises Unavailable if the address cannot be bound."""
-        try:
-            listener = bind_socket(self._host, self._port)
-            listener.listen()
-        except OSError as error:
-            raise Unavailable(
-                f"cannot listen on {self._host}:{self._port}: {error.strerror or error}",
-                code="address_taken",
-                hint="choose an address of this machine and an unused port (0 selects a free one)",
-            ) from error
-        with ThreadingHTTPServer(listener.getsockname(), self._build_handler(), bind_and_activate=False) as server:
+        """Serve requests until stopped."""
+        with ThreadingHTTPServer(self.address, self._build_handler(), bind_and_activate=False) as server:
             server.socket.close()
-            server.socket = listener
+            server.socket = self._listener
             server.daemon_threads = True
             server.timeout = STOP_POLL_SECONDS
-            self._bound = (self._host, server.server_address[1])
             self.mark_started()
             while not self.stopping.is_set():
                 server.handle_request()

@@ -56,6 +56,7 @@ def run_relay(settings: Settings) -> int:
     probe = ProbeServer(
         host=settings.bus.host,
         port=settings.bus.port,
+        setting="OAH_BUS__PORT",
         reasons=readiness_failures,
         metrics=resources.telemetry.exposition,
     )

@@ -145,16 +145,18 @@ def test_graceful_shutdown_stores_sent_messages(start_fleet: Callable[..., Fleet
     line.close()
 
 
-def test_port_conflict_prints_one_line_error(short_tmp: Path) -> None:
+@pytest.mark.parametrize("setting", ["OAH_GATEWAY_PORT", "OAH_GATEWAY__PROBE_PORT"])
+def test_port_conflict_prints_one_line_error(short_tmp: Path, setting: str) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         env = {name: value for name, value in os.environ.items() if not name.startswith("OAH_")}
         env |= {"OAH_REDIS_URL": "embedded://", "OAH_DATA_DIR": str(short_tmp / "d")}
         command = [sys.executable, "-c", "from oah.cli.main import gateway; gateway()"]
-        command += ["--port", str(taken.getsockname()[1])]
+        port = str(taken.getsockname()[1])
+        env |= {"OAH_GATEWAY_PORT": "0", "OAH_GATEWAY__PROBE_PORT": "0", setting: port}
         done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False, env=env)
     assert done.returncode == 5
-    assert "cannot listen on" in done.stderr
-    assert "OAH_GATEWAY_PORT" in done.stderr
+    assert f"cannot listen on 127.0.0.1:{port}" in done.stderr
+    assert setting in done.stderr
     assert done.stderr.count("\n") == 1

@@ -30,6 +30,7 @@ def probe(reasons: list[str]) -> Iterator[ProbeServer]:
     component = ProbeServer(
         host="127.0.0.1",
         port=0,
+        setting="PORT",
         reasons=lambda: reasons,
         metrics=lambda: (b"oah_up 1\n", "text/plain; version=0.0.4"),
         pages={"/decisions": _page, "/away": _raise_unavailable},
@@ -42,7 +43,6 @@ def probe(reasons: list[str]) -> Iterator[ProbeServer]:
 
 
 def _get(probe: ProbeServer, path: str, method: str = "GET") -> tuple[int, bytes, str]:
-    assert probe.address is not None
     host, port = probe.address
     request = urllib.request.Request(f"http://{host}:{port}{path}", method=method)
     try:
@@ -77,14 +77,11 @@ def test_pages(probe: ProbeServer) -> None:
     assert _get(probe, "/healthz", "POST")[0] == 501
 
 
-def test_port_in_use_fails_with_address_taken(probe: ProbeServer) -> None:
-    assert probe.address is not None
-    second = ProbeServer(host="127.0.0.1", port=probe.address[1], reasons=list, metrics=lambda: (b"", "text/plain"))
-    second.start()
-    assert second.started.wait(60)
-    assert second.join(timedelta(seconds=5))
-    assert isinstance(second.failure, Unavailable)
-    assert second.failure.code == "address_taken"
+def test_port_in_use_fails_before_the_start_and_names_its_setting(probe: ProbeServer) -> None:
+    host, port = probe.address
+    with pytest.raises(Unavailable, match=f":{port}") as caught:
+        ProbeServer(host=host, port=port, setting="OAH_BUS__PORT", reasons=list, metrics=lambda: (b"", "text/plain"))
+    assert (caught.value.code, "OAH_BUS__PORT" in str(caught.value.hint)) == ("address_taken", True)
 
 
 def test_second_start_raises(probe: ProbeServer) -> None:
