@@ -8,6 +8,7 @@ from contextlib import suppress
 import click
 
 from oah.cli.errors import print_warning
+from oah.errors import InvalidRequest
 
 
 def discard_typed_input(descriptor: int) -> None:
@@ -20,14 +21,18 @@ def discard_typed_input(descriptor: int) -> None:
 
 
 def confirm(question: str, *, abort: bool = False) -> bool:
-    """Ask for yes or no on standard error. With `abort`, a refusal raises click.Abort."""
+    """Ask for yes or no on standard error. With `abort`, a refusal raises click.Abort.
+
+    Raises InvalidRequest if standard input is not a terminal and ends without an answer.
+    """
     with suppress(OSError, ValueError, AttributeError):  # Standard input may be closed.
         discard_typed_input(sys.stdin.fileno())
     try:
         agreed = click.confirm(question, err=True)
-    except click.Abort:
-        if not (sys.stdin and sys.stdin.isatty()):
-            click.echo("\nstandard input has no answer (hint: confirm with --yes)", err=True)
+    except click.Abort as error:
+        if isinstance(error.__context__, EOFError) and not sys.stdin.isatty():
+            click.echo(err=True)
+            raise InvalidRequest("standard input has no answer", hint="confirm with --yes") from None
         raise
     if abort and not agreed:
         raise click.Abort

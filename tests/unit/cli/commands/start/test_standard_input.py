@@ -13,6 +13,7 @@ from oah.cli.commands.start import standard_input
 from oah.cli.commands.start.run_follower import RunFollower
 from oah.cli.commands.start.standard_input import StandardInput
 from oah.cli.display.confirmation import confirm
+from oah.cli.errors import OneLineErrors
 from oah.errors import InvalidRequest
 
 TABLE = "1\n2\ntotal\n"
@@ -220,7 +221,19 @@ def test_failed_call_shows_its_reason(capsys, output, reason):
     assert capsys.readouterr().err == f"> Bash: failed{reason}\n"
 
 
-@pytest.mark.parametrize(("typed", "has_hint"), [("", True), ("n\n", False)])
-def test_question_without_any_answer_names_the_option_that_skips_it(typed, has_hint):
-    result = CliRunner().invoke(click.command("ask")(lambda: confirm("Delete?", abort=True)), input=typed)
-    assert (result.exit_code, "--yes" in result.stderr) == (1, has_hint)
+@pytest.mark.parametrize(("typed", "code", "has_hint"), [("", 2, True), ("n\n", 0, False)])
+def test_question_without_any_answer_is_a_usage_error_that_names_yes(typed, code, has_hint):
+    result = CliRunner().invoke(OneLineErrors("ask", callback=lambda: confirm("Delete?")), input=typed)
+    assert (result.exit_code, "--yes" in result.stderr) == (code, has_hint)
+
+
+def test_interrupt_of_a_question_without_a_terminal_is_no_usage_error():
+    def interrupt(prompt):
+        raise KeyboardInterrupt
+
+    def ask():
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("click.termui.visible_prompt_func", interrupt)
+            confirm("Delete?")
+
+    assert CliRunner().invoke(OneLineErrors("ask", callback=ask)).exit_code == 130
