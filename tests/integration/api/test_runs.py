@@ -586,3 +586,10 @@ def test_input_is_rejected_unless_run_is_waiting(shared_api):
         run_id = submit(http, session).json()["id"]
         problem(http.post(f"/v1/runs/{run_id}/input", json={"input": "y"}), 409, "run_not_waiting")
         problem(http.post(f"/v1/runs/{run_id}/input", json={"input": "\0"}), 400, "invalid_text")
+
+
+def test_attempt_that_has_not_reported_how_its_agent_started_has_null(api):
+    client = api.client()
+    run = client.submit(client.create_session("shell"), "work")
+    api.start(run["session_id"])
+    assert client.attempts(run)[0]["agent"] is None
