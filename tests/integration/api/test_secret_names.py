@@ -70,7 +70,9 @@ def test_every_route_refuses_a_credential_without_repeating_it(api):
         for method, path, body in requests:
             response = http.request(method, path, json=body)
             assert "looks like a credential" in response.text, (method, path, body)
-            assert response.is_client_error and TOKEN not in response.text, (method, path, body)
+            assert TOKEN not in response.text, (method, path, body)
+            expected = (400, "invalid_secret_name") if TOKEN in path else (422, "invalid_request")
+            assert (response.status_code, response.json()["code"]) == expected, (method, path, body)
 
 
 @pytest.mark.parametrize("body", list_model_bodies(BusSession))
