@@ -87,7 +87,7 @@ def is_open(work: SessionProgress | None) -> bool:
 
 
 def has_unpublished_work(work: SessionProgress, *, is_proposed: bool) -> bool:
-    """Return whether a session's files differ from its last publication. Undoing a proposed change is work too."""
+    """Return whether a session's files differ from the published ones. Undoing a proposed change is work too."""
     captured, published = work.captured, work.published
     if captured is None or captured.diff is None:
         # Retention deletes old runs, and a lost worker captures nothing.
@@ -98,7 +98,7 @@ def has_unpublished_work(work: SessionProgress, *, is_proposed: bool) -> bool:
     if captured.diff.files == 0:
         return is_proposed
     digest = published.diff.digest if published and published.diff else None
-    return digest is None or digest != captured.diff.digest
+    return not captured.diff.is_pushed and (digest is None or digest != captured.diff.digest)
 
 
 def has_preview(work: SessionProgress | None, *, for_schedule: bool = False) -> bool:
