@@ -74,6 +74,7 @@ function Publishing(/** @type {Props} */ { session, diff, writable }) {
     </div>`
     }
   </div>
+  ${link && writable && diff?.id && html`<small>If the pull request was closed, an update opens a new one.</small>`}
   <${ErrorNotice} error=${publish.error} />`;
 }
 
