@@ -133,6 +133,24 @@ def test_quarantine_fits_a_laptop_drops_a_dismissed_run_and_counts_no_manual_req
     expect(page.get_by_role("dialog")).not_to_contain_text("No items")
 
 
+def test_cordon_of_a_pool_says_that_it_leaves_out_later_workers(page):
+    expect(read_confirmation(page, "#/fleet", re.compile("^default"), "Cordon")).to_contain_text("joins later")
+
+
+def test_change_shows_the_whole_reason_of_a_failed_repository(page):
+    note = f"exit_nonzero: exit status 3: {'a/long/path' * 20} does not exist"
+    row = {"repository": "shop", "state": "failed", "note": note, "usage": {}}
+    totals = {"states": {"failed": 1}, "files": 0, "insertions": 0, "deletions": 0, "usage": {}}
+    change = {"name": "bump", "items": [row], "totals": totals}
+    page.route("**/v1/changes/bump*", lambda route: route.fulfill(json=change))
+    page.goto("#/changes/bump")
+    for size in (LAPTOP, PHONE):
+        page.set_viewport_size(size)
+        expect(page.get_by_text(note)).to_be_visible()
+        for each in (page.get_by_text(note), page.locator(".table")):
+            assert each.evaluate("(element) => element.scrollWidth <= element.clientWidth")
+
+
 def test_mailbox_names_its_workspace_and_sender_and_shows_coloured_text(page, client):
     client.create_mailbox("logs", workspace="team")
     client.send_message("logs", "\x1b[31mfailed\x1b[0m", workspace="team")

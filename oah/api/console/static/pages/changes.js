@@ -56,7 +56,7 @@ const COLUMNS = {
   Note: ({ question, note, run_id: run }) =>
     question
       ? html`<a class="clip" href=${href(`runs/${run}`)} title=${question}>${question}</a>`
-      : note && html`<span class="clip" title=${note}>${note}</span>`,
+      : note && html`<div class="wrap">${note}</div>`,
 };
 
 /** @param {{change: Doc<"Change">}} props */

@@ -13,6 +13,7 @@ const EFFECTS = {
   cordon: "No new runs start there. Active runs continue.",
   uncordon: "New runs can start there again, and a drain is cancelled.",
 };
+const LATER_WORKERS = "A worker that joins later still takes runs. To stop those too, use oah pause pool.";
 const AT_DEADLINE = {
   requeue: "Stop them, and start them again on another worker",
   wait: "Let them finish",
@@ -27,6 +28,7 @@ function DrainButton({ title, path, worker }) {
   const endings = { [current]: AT_DEADLINE[current], ...AT_DEADLINE };
   return html`<${FormButton} label=${worker?.draining ? "Change drain" : "Drain"} title=${title} confirm="Drain" action=${drain}>
     <p>No new runs start there. Each worker exits when it has no runs left. This replaces an earlier drain.</p>
+    ${!worker && html`<p>${LATER_WORKERS}</p>`}
     <${Field} label="Deadline in minutes" name="minutes" type="number" min="0" max="10080" step="any" defaultValue="5" required />
     <${Field} label="Runs that are still active then" name="then" options=${endings} />
     <p class="muted">A coding agent that is started again continues its turn. A script starts from the beginning, or fails if its recovery strategy is <code>fail</code>.</p>
@@ -37,7 +39,8 @@ function commands(kind, id, name, offered, worker) {
   function button(command) {
     const [title, path] = [`${words(command)} ${kind} ${name}?`, `${kind}s/${encodeURIComponent(id)}/${command}`];
     if (command === "drain") return html`<${DrainButton} title=${title} path=${path} worker=${worker} />`;
-    return html`<${ConfirmButton} label=${words(command)} title=${title} text=${EFFECTS[command]} action=${() => post(path)} />`;
+    const text = command === "cordon" && !worker ? `${EFFECTS.cordon} ${LATER_WORKERS}` : EFFECTS[command];
+    return html`<${ConfirmButton} label=${words(command)} title=${title} text=${text} action=${() => post(path)} />`;
   }
   return html`<div class="actions">${Object.keys(offered)
     .filter((command) => offered[command])
