@@ -185,9 +185,10 @@ def test_dry_run_of_the_cancel_command_gives_each_runs_result(api):
     api.start(runs[0]["session_id"])
     api.work(runs[1]["session_id"])
     ids = [run["id"] for run in runs]
-    preview = invoke(api, "run", "cancel", *ids, "run_absent", "--dry-run", answer=None)
+    preview = invoke(api, "run", "cancel", *ids, ids[0][-8:], "run_absent", "--dry-run", answer=None)
     assert [line.split()[2] for line in preview.stdout.splitlines()[1:]] == ["signalled", "too_late", "removed"]
     assert (preview.exit_code, "run_absent" in preview.stderr) == (3, True)
+    assert "nothing was cancelled" in preview.stderr
     matching = invoke(api, "run", "cancel", "--status", "queued", "--dry-run", "--json", answer=None)
     assert [(each["status"], each["result"]) for each in json.loads(matching.stdout)["items"]] == [
         ("queued", "removed")
