@@ -65,6 +65,9 @@ class TaskWorker(SimpleWorker):
         base: Any = super()
         base.request_stop(signum, frame)
 
+    def subscribe(self) -> None:
+        """Skip rq's command channel, which OAH does not use. Stopping its thread can take a minute."""
+
     def execute_job(self, job: Any, queue: Queue) -> None:
         """Run the job, then re-enqueue it if its handler asked to. rq cannot enqueue a job that is still running."""
         super().execute_job(job, queue)

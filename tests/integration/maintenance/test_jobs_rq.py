@@ -54,6 +54,13 @@ def test_only_pending_tasks_are_deduplicated(tasks: RqJobQueue) -> None:
     assert tasks.queue.connection.keys("rq:job:*") == []
 
 
+def test_worker_has_no_subscription_that_could_delay_its_stop(tasks: RqJobQueue) -> None:
+    channels = []
+    tasks.enqueue("job", "job_1")
+    perform(tasks, {"job": lambda _: channels.append(tasks.queue.connection.pubsub_channels("rq:*"))})
+    assert channels == [[]]
+
+
 def test_failed_task_is_retried_and_can_be_reenqueued(tasks: RqJobQueue) -> None:
     def broken(subject: str) -> None:
         raise ValueError(subject)
