@@ -169,7 +169,8 @@ def test_readme_example(fleet, monkeypatch, capsys):
     assert "late order" in capsys.readouterr().out
 
 
-def test_tutorial_passes_its_own_test(tmp_path):
+def test_tutorial_passes_its_own_test(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)  # It may name the options of this project's plugins.
     write_tutorial_files(tmp_path)
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "--disable-plugin-autoload"], cwd=tmp_path, capture_output=True, text=True
