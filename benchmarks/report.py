@@ -65,7 +65,7 @@ def describe_machine() -> str:
     model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     return (
         f"OAH {__version__}, measured on {len(os.sched_getaffinity(0))} cores "
-        f"({model[1] if model else platform.machine()}) "
+        f"({model[1] if model else platform.machine()}, {psutil.cpu_freq().current / 1000:.1f} GHz) "
         f"with {psutil.virtual_memory().total / 2**30:.0f} GiB and Python {platform.python_version()}."
     )
 
