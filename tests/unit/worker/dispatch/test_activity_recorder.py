@@ -27,9 +27,12 @@ TOOL_END = AgentStep(fence(), StepReport("2", StepKind.TOOL, outcome=StepOutcome
         ([TEXT], True, True),
     ],
 )
-def test_only_a_tools_start_and_an_awaited_flush_are_due_at_once(monkeypatch, items, is_awaited, is_due):
-    monkeypatch.setattr(activity_recorder, "LINGER_SECONDS", 3600)
-    recorder = ActivityRecorder(Scripted(record=[{}]), NullTelemetry())
+def test_after_a_flush_only_a_tools_start_or_a_waiter_is_due_at_once(monkeypatch, items, is_awaited, is_due):
+    monkeypatch.setattr(activity_recorder, "FLUSH_INTERVAL_SECONDS", 3600)
+    recorder = ActivityRecorder(Scripted(record=[{}, {}]), NullTelemetry())
+    recorder.queue(TEXT)
+    assert recorder.seconds_until_due() == 0
+    recorder.flush(list)
     for item in items:
         recorder.queue(item)
     if is_awaited:
