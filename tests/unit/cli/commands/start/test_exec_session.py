@@ -92,8 +92,12 @@ def leave_session(up, **fields):
     up.client.session.return_value = SESSION | {"agent": "claude-code-acp", "cwd": os.getcwd(), **fields}
 
 
-@pytest.mark.parametrize("origin", [{"parent_run_id": "run_1"}, {"actor": "schedule:nightly"}], ids=str)
-def test_continue_never_chooses_the_conversation_of_a_child_or_a_schedule(up, origin):
+@pytest.mark.parametrize(
+    "origin",
+    [{"parent_run_id": "run_1"}, {"actor": "schedule:nightly"}, {"actor": "me", "scheduled": True}, {"kind": "wake"}],
+    ids=str,
+)
+def test_continue_never_follows_a_child_or_a_schedule_or_a_wake(up, origin):
     leave_session(up)
     parent = up.client.session.return_value
     up.client.session.side_effect = lambda session_id: parent | {"id": session_id}
