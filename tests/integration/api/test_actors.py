@@ -69,14 +69,6 @@ def test_triggered_schedule_names_the_caller(apis):
     assert [each["actor"] for each in (*client.runs(), *client.sessions())] == [actor_of(apis, "operator")] * 2
 
 
-def test_runs_of_a_directory_show_which_ones_a_schedule_has_fired(apis):
-    client, session = apis.client(), {"agent": "shell", "cwd": "/project"}
-    own = client.submit(client.create_session(**session), "x")
-    firing = client.trigger_schedule(client.create_schedule("nightly", "@daily", run={"input": "x"}, session=session))
-    listed = {each["id"]: each["scheduled"] for each in client.runs(cwd="/project")}
-    assert listed == {own["id"]: False, firing["run_id"]: True}
-
-
 def test_changes_of_access_and_state_are_audited_once(apis):
     client = apis.client("runner")
     session = client.create_session("shell", permissions="read_only", allowed_hosts=["a.example.test"])

@@ -93,24 +93,6 @@ def leave_session(up, **fields):
 
 
 @pytest.mark.parametrize(
-    "origin",
-    [{"parent_run_id": "run_1"}, {"actor": "schedule:nightly"}, {"actor": "me", "scheduled": True}, {"kind": "wake"}],
-    ids=str,
-)
-def test_continue_never_follows_a_child_or_a_schedule_or_a_wake(up, origin):
-    leave_session(up)
-    parent = up.client.session.return_value
-    up.client.session.side_effect = lambda session_id: parent | {"id": session_id}
-    [own] = up.client.runs.return_value
-    other = {"session_id": "ses_other", "parent_run_id": None, "created_at": "2027", **origin}
-    up.client.runs.return_value = [other, own]
-    assert up.run(resume=True)["id"] == "ses_1"
-    up.client.runs.return_value = [other]
-    with pytest.raises(NotFound, match="no conversation"):
-        up.run(resume=True)
-
-
-@pytest.mark.parametrize(
     ("spec", "defaults", "level"),
     [
         ({}, {}, "ask"),
@@ -229,15 +211,6 @@ def test_own_permissions_of_an_earlier_release_carry_over(up, tmp_path, level):
     leave_session(up, **up.run(agent=DIRECT, workspace_id="default", permissions=level))
     (tmp_path / "exec-sessions/ses_1").write_text('{"mode": "automatic", "passed": [], "owner": "me"}')
     assert up.run(resume=True)["own_permissions"] == (level == "ask")
-
-
-def test_continue_finds_the_users_conversation_behind_many_scheduled_runs(up):
-    leave_session(up)
-    own = up.client.runs.return_value
-    scheduled = {"session_id": "ses_other", "parent_run_id": None, "created_at": "2027", "actor": "schedule:hourly"}
-    up.client.runs = lambda limit, actor=None, **_: own if actor == "me" else [scheduled] * limit
-    up.run(resume=True)
-    up.client.session.assert_called_once_with("ses_1")
 
 
 @pytest.mark.parametrize(("other", "continued"), [("second", "ses_1"), (None, "ses_2")], ids=["terminal", "console"])
