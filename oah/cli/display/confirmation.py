@@ -25,14 +25,17 @@ def confirm(question: str, *, abort: bool = False) -> bool:
 
     Raises InvalidRequest if standard input is not a terminal and ends without an answer.
     """
-    with suppress(OSError, ValueError, AttributeError):  # Standard input may be closed.
+    no_answer = InvalidRequest("standard input has no answer", hint="confirm with --yes")
+    if sys.stdin is None:  # The caller has closed it.
+        raise no_answer
+    with suppress(OSError, ValueError):  # It may have no descriptor.
         discard_typed_input(sys.stdin.fileno())
     try:
         agreed = click.confirm(question, err=True)
     except click.Abort as error:
         if isinstance(error.__context__, EOFError) and not sys.stdin.isatty():
             click.echo(err=True)
-            raise InvalidRequest("standard input has no answer", hint="confirm with --yes") from None
+            raise no_answer from None
         raise
     if abort and not agreed:
         raise click.Abort

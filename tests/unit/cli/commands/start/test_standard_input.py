@@ -227,6 +227,12 @@ def test_question_without_any_answer_is_a_usage_error_that_names_yes(typed, code
     assert (result.exit_code, "--yes" in result.stderr) == (code, has_hint)
 
 
+def test_question_with_closed_input_is_a_usage_error(monkeypatch):
+    monkeypatch.setattr(sys, "stdin", None)
+    with pytest.raises(InvalidRequest, match="has no answer"):
+        confirm("Delete?")
+
+
 def test_interrupt_of_a_question_without_a_terminal_is_no_usage_error():
     def interrupt(prompt):
         raise KeyboardInterrupt
