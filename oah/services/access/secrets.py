@@ -134,5 +134,8 @@ def _is_maskable(value: str) -> bool:
 def validate_secret_name(name: str) -> str:
     """Return the name, or raise `InvalidRequest` without repeating it, because it may be a misplaced value."""
     if not is_secret_name(name):
-        raise InvalidRequest("a secret's name must be 1 to 128 letters, digits, '_', '.' or '-', such as GITHUB_TOKEN")
+        raise InvalidRequest(
+            "a secret's name must be 1 to 128 letters, digits, '_', '.' or '-', such as GITHUB_TOKEN",
+            hint="it cannot start with '.' or '-'",
+        )
     return name

@@ -165,7 +165,7 @@ def validate_environment(env: Mapping[str, EnvValue], rules: AdmissionRules) -> 
             raise InvalidRequest(
                 f"the value of {name} must be a string or a secret reference",
                 code="invalid_secret_name",
-                hint="use at most 128 letters, digits, '_', '.' or '-'",
+                hint="use at most 128 letters, digits, '_', '.' or '-', and start with neither '.' nor '-'",
             )
     validate_document(env, field_name="env", rules=rules)
     return env
