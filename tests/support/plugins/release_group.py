@@ -89,7 +89,8 @@ MOVED = (
     # Backups keep the guide for `oah up`, and S3 keeps its contract.
     "system/test_routine_operations.py::test_guide_for_postgresql_and_s3",
     "system/test_routine_operations.py::test_suspend_*",
-    # The wheel keeps its installation with the lowest versions.
+    # test_client_wheel.py keeps the installation of a wheel, and the demo runs in its own group.
+    "system/test_wheel.py::*",
     # These are matrices of every route. `make test` checks the responses of its own API against their schemas.
     "system/test_damaged_json.py::*",
     "system/test_openapi_conformance.py::*",
@@ -215,7 +216,7 @@ MOVED = (
     "process/fleet/test_stops.py::test_only_worker_killing_*",
     "process/fleet/test_waiting.py::test_drain_requeues_*",
     "process/fleet/test_waiting.py::test_requeue_running_*",
-    "process/fleet/test_webhooks_fleet.py::test_single_process_*",
+    "process/fleet/test_webhooks_fleet.py::test_webhook_delivery_survives_*",
     "process/fleet/test_crashes.py::test_crash_before_start_*",
     "process/fleet/test_results.py::test_exec_shows_*",
     "process/fleet/test_results.py::test_exec_reads_*",
@@ -238,6 +239,8 @@ MOVED = (
     # One seed on separate hosts stays, as do the failovers of each store and a flush and random kills under load.
     "chaos/test_breakers.py::*",
     "chaos/test_random_faults.py::*",
+    "chaos/test_dependents.py::*",
+    "chaos/test_probes_without_stores.py::*",
     "chaos/test_workers_load.py::test_without_faults_*",
     "chaos/test_stores_lost.py::test_an_old_snapshot_*",
     "chaos/test_stores_stopped.py::test_long_redis_outage_*[False]",
@@ -340,13 +343,24 @@ SLOW_VARIANTS = (
     # GitHub and GitLab stay, and test_reviews.py keeps reviews on Gitea.
     "integration/watches/test_automatic_reviews.py::*-gitea]",
     # The first seeds stay.
-    "model/test_pull_request_life.py::test_rules_hold_after_each_step[1]",
     "model/test_shared_bases.py::test_every_live_snapshot_*[1-*",
     "model/test_shared_bases.py::test_every_live_snapshot_*[2-*",
     *(f"model/test_scaling_faults.py::test_random_faults_*[{seed}]" for seed in range(2, 6)),
     *(f"model/test_snapshot_machine.py::test_runs_start_*[{seed}]" for seed in (2, 3)),
     *(f"model/test_watch_life.py::test_no_run_*[3-{seed}-sqlite]" for seed in (1, 2)),
     *(f"integration/attempts/test_run_settings.py::test_every_attempt_*[{seed}-2]" for seed in range(2, 7)),
+    # Random histories with git. tests/integration keeps the tables of changes, applies, publishing and reviews.
+    "integration/changes/test_change_life.py::*",
+    "model/test_apply_stories.py::*",
+    "model/test_publishing_machine.py::test_server_gets_only_*",
+    "model/test_pull_request_life.py::*",
+    "model/test_review_life.py::*",
+    # test_slack_threads.py keeps the bridge's journeys.
+    "process/slack/test_slack_crashes.py::*",
+    # Each of these files keeps shorter journeys.
+    "model/test_fairness.py::test_large_backlog_*",
+    "process/up/test_documented_commands.py::test_tutorial_recovers_*",
+    "process/up/test_up.py::test_script_under_fail_*",
     # The same count stays for 20,000 runs.
     "integration/maintenance/test_conversation_reads.py::*-1000000]",
     # The same machine stays on Valkey, and fakeredis keeps the broker's contract.
@@ -390,17 +404,19 @@ LONG_TABLES = tuple(
         "integration/git/test_repository_shapes",
         "integration/git/test_unfinished_work",
         "integration/repositories/test_checked_tree",
+        "integration/repositories/test_filtered_files",
         "integration/repositories/test_publishing",
         "integration/repositories/test_setup_cache",
         "integration/repositories/test_submodules",
         "integration/watches/test_automatic_reviews",
         "integration/watches/test_gitlab",
         "integration/watches/test_mentions_and_replies",
+        "integration/watches/test_polling",
         "integration/watches/test_previews",
         "integration/watches/test_reviews",
+        "integration/watches/test_run_prompts",
         "integration/watches/test_steering",
         "model/test_apply_machine",
-        "model/test_apply_stories",
         "model/test_breaker_simulation",
         "model/test_publishing_machine",
         "model/test_rebase_stories",
