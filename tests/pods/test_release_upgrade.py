@@ -18,7 +18,8 @@ def test_upgrade_with_busy_pods_keeps_their_files_or_reports_the_loss(tmp_path, 
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
     with Release(tmp_path_factory.mktemp("clone")) as oah:
         oah.install(POOLS, chart=tmp_path / "deploy/helm/oah", image="oah-previous")
-        unsaved = Script(oah, "default").submit("mkdir ~/tools; truncate -s 3G ~/tools/library")
+        download = "echo kept > report.txt; mkdir ~/tools; truncate -s 3G ~/tools/library"
+        unsaved = Script(oah, "default").submit(download)
         short, long = (Script(oah, "default").hold(f"echo {name} > report.txt") for name in ("short", "long"))
         assert "files_not_saved" in [each["code"] for each in unsaved.result()["file_warnings"]]
         old_pods = {each.pod for each in (unsaved, short, long)}
@@ -37,7 +38,8 @@ def test_upgrade_with_busy_pods_keeps_their_files_or_reports_the_loss(tmp_path, 
         until(lambda: not old_pods & oah.pods("default").keys())
         assert short.submit("cat report.txt").output() == "short"
         assert unsaved.id in oah.doctor()
-        held = unsaved.submit("true")
+        held = unsaved.submit("cat report.txt; ls ~/tools/library 2>/dev/null || true")
         until(lambda: oah.admin.session(unsaved.id)["holds"])
         oah.admin.resume_session(unsaved.id)
-        assert "files_lost" in [each["code"] for each in held.result()["file_warnings"]]
+        assert "files_outdated" in [each["code"] for each in held.result()["file_warnings"]]
+        assert held.output() == "kept"
