@@ -104,7 +104,9 @@ def test_single_process_delivers_webhooks_visible_in_cli(
     secret = call("create", receiver.url, "--event", "run.completed", "--description", "ours").strip()
     [webhook] = [each["id"] for each in fleet.client.webhooks()]
     assert webhook in call("list")
-    assert "secret" not in call("show", webhook, "--json")
+    shown = call("show", webhook, "--json")
+    assert '"secret"' not in shown
+    assert secret not in shown
     assert "delivered 204" in call("test", webhook)
     assert receiver.got[0].verified(secret)["type"] == "webhook.test"
     receiver.answers = [status(503)]
