@@ -16,6 +16,11 @@ def trigger(api, session):
     client.trigger_schedule(client.create_schedule("nightly", "@daily", run={"input": "x"}, session_id=session["id"]))
 
 
+def trigger_and_delete(api, session):
+    trigger(api, session)
+    api.client().delete_schedule("nightly")
+
+
 def fire(api, session):
     runs = [NewRun(f"run_{n}", "default", session["id"], "x", by=of_schedule("deleted")) for n in range(60)]
     api.store.submissions.submit(runs, limits=SubmitLimits())
@@ -34,7 +39,7 @@ def submit_child(api, session):
     api.store.submissions.submit([child], limits=SubmitLimits())
 
 
-@pytest.mark.parametrize("start_run", [trigger, fire, wake, submit_child])
+@pytest.mark.parametrize("start_run", [trigger, trigger_and_delete, fire, wake, submit_child])
 @pytest.mark.parametrize("place", ["here", "elsewhere"])
 def test_only_a_prompt_makes_a_session_the_latest(apis, tmp_path, monkeypatch, place, start_run):
     monkeypatch.chdir(tmp_path)
@@ -53,9 +58,11 @@ def test_only_a_prompt_makes_a_session_the_latest(apis, tmp_path, monkeypatch, p
     assert conversations.list_recent_agents(is_project=False) == ["python", "shell"]
 
 
-def test_triggered_schedule_leaves_no_conversation(apis, tmp_path, monkeypatch):
+@pytest.mark.parametrize("target", [{}, {"key": "nightly"}], ids=["own session", "keyed session"])
+def test_triggered_schedule_leaves_no_conversation(apis, tmp_path, monkeypatch, target):
     monkeypatch.chdir(tmp_path)
-    client, session = apis.client(), {"agent": "shell", "cwd": os.getcwd()}
+    client, session = apis.client(), {"agent": "shell", "cwd": os.getcwd(), **target}
     client.trigger_schedule(client.create_schedule("nightly", "@daily", run={"input": "x"}, session=session))
+    client.delete_schedule("nightly")
     with pytest.raises(NotFound, match="no conversation"):
         Conversations(client, apis.url, local=True).find_last(agent=None, workspace=None)

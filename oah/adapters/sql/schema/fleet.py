@@ -154,7 +154,6 @@ schedule_firings = Table(
     Column("idempotency_key", Text),
     PrimaryKeyConstraint("schedule_id", "fire_at"),
     Index("ix_schedule_firings_at", "at"),
-    Index("ix_schedule_firings_run_id", "run_id"),
 )
 
 # See `oah.core.model.dispatch.breaker`. A breaker is open while it has `next_trial_at`. `session_ids` has its

@@ -6,12 +6,13 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 from itertools import count
-from typing import Any
+from typing import Any, cast
 
 from oah.core.model.access.secret_use import SecretUse, SecretUser
 from oah.core.model.ids import EpochId, SessionId, WorkspaceId
 from oah.core.model.runs.overlap import Overlap
 from oah.core.model.sessions.session import Session, SessionState
+from oah.core.options import TRIGGERED, RunOptions
 from oah.core.policy.access import admission
 from oah.core.policy.delegation.inheritance import pick_provider_variables
 from oah.core.policy.runs.cron_steps import refuse_long_steps
@@ -133,6 +134,9 @@ class ScheduleService:
             message = f"schedule '{schedule.name}' needs a delivery's body, so it cannot be triggered"
             raise InvalidRequest(message, hint="post a body to the address that `oah schedule show` prints")
         due = self.prepare_firing(replace(schedule, overlap=Overlap.QUEUE), self.database_now(), by=by)
+        if isinstance(due, DueRun):
+            options = cast(RunOptions, {**due.run.options, TRIGGERED: True})
+            due = replace(due, run=replace(due.run, options=options))
         result = self.store.open(FiringRepository).trigger(schedule, due, limits=self.limits, by=by, key=key)
         if result.accepted is not None:
             self.enqueue(result.accepted)

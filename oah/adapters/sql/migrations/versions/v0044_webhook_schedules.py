@@ -17,7 +17,5 @@ def upgrade() -> None:
         "ALTER TABLE schedules ADD COLUMN webhook_secret TEXT CONSTRAINT ck_schedules_webhook"
         " CHECK (webhook_secret IS NULL OR (cron = '@webhook' AND next_at IS NULL AND session_id IS NULL))"
     )
-    # A schedule keeps about 1,000 firings, so building this index blocks them only briefly.
-    op.create_index("ix_schedule_firings_run_id", "schedule_firings", ["run_id"])
     op.add_column("webhooks", sa.Column("secret_name", sa.Text))
     op.add_column("webhooks", sa.Column("include_reply", sa.Boolean, nullable=False, server_default=sa.text("false")))
