@@ -14,6 +14,7 @@ from click.testing import CliRunner
 
 from oah.cli.main import oah
 from oah.cli.parsing.spec_options import RUN_OPTIONS, SESSION_OPTIONS
+from oah.core.options import TRIGGERED
 from oah.core.parsing.git_url import name_or_url
 from tests.support.harnesses.entry_points import Submitted, read_stored, stop_at_waits
 
@@ -159,6 +160,7 @@ def check_options(commands, way, parameters):
         assert expected != plain[repository], f"{words} changes nothing"
         getattr(commands, way)(words, repository)
         actual = commands.read_latest()
+        assert actual[1]["options"].pop(TRIGGERED, False) is (way == "schedule_create")
         if words[0] != "--title":  # Some commands choose a default.
             actual[0]["title"] = None
         assert actual == expected, words
